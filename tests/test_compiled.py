@@ -100,7 +100,7 @@ def test_the_check_detects_each_construct_that_mypyc_treats_differently(source: 
     assert len(list(traps(ast.parse(source)))) == 1
 
 
-def test_errors_of_compiled_modules_survive_the_garbage_collector() -> None:
+def test_exceptions_defined_in_compiled_modules_are_safe_to_garbage_collect() -> None:
     """A native subclass of a Python exception has its attributes and its weak references in one slot. The process ends
     with a segmentation fault when the collector finds such an error in a cycle."""
     for module in MODULES:
@@ -121,7 +121,7 @@ def test_the_message_structs_between_nodes_keep_their_field_types_when_compiled(
 
 
 @pytest.mark.slow
-def test_no_plain_class_inherits_from_a_compiled_one() -> None:
+def test_no_interpreted_class_inherits_from_a_compiled_class() -> None:
     """That fails only when the first instance is made, which may be in a rare case."""
     closed = {
         (module, each.name)

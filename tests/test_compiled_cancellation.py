@@ -56,7 +56,7 @@ async def test_a_call_of_the_testbeds_client_can_be_cancelled():
             await client.close()
 
 
-async def test_the_beat_coroutine_of_the_testbeds_clock_can_be_cancelled():
+async def test_the_background_task_of_the_testbeds_clock_can_be_cancelled():
     clock = AwakeClock()
     clock.lost_s = 1.0
 
@@ -83,7 +83,7 @@ class ThrowRecorder:
         raise asyncio.CancelledError
 
 
-async def test_a_compiled_coroutine_passes_a_thrown_exception_on_as_one_argument():
+async def test_a_compiled_coroutine_forwards_a_thrown_exception_as_a_single_argument():
     """Python 3.11 does not warn of three arguments, so only this test notices them there."""
     awaited = ThrowRecorder()
     client = DkvClient(["127.0.0.1:1"], TIMEOUT_S, str)

@@ -22,7 +22,7 @@ TESTS = "import pytest\n@pytest.mark.slow\ndef test_slow(): pass\ndef test_quick
 
 
 @pytest.mark.parametrize(("cores", "for_quick", "for_all"), [(1, 2, 2), (2, 3, 4), (4, 6, 8), (64, 8, 8)])
-def test_the_number_of_pytest_workers_exceeds_the_cores_up_to_a_limit(cores: int, for_quick: int, for_all: int) -> None:
+def test_pytest_uses_more_workers_than_cores_up_to_a_maximum(cores: int, for_quick: int, for_all: int) -> None:
     assert workers_for(cores, has_slow_tests=False) == for_quick
     assert workers_for(cores, has_slow_tests=True) == for_all
 
@@ -48,7 +48,9 @@ def test_seed(seed): pass
 
 
 @pytest.mark.parametrize(("options", "seeds"), [([], 10), (["-m", "not slow"], 3)])
-def test_only_the_fast_tests_try_fewer_seeds(tmp_path: Path, options: list[str], seeds: int) -> None:
+def test_seeded_tests_try_fewer_seeds_when_slow_tests_are_deselected(
+    tmp_path: Path, options: list[str], seeds: int
+) -> None:
     (tmp_path / "conftest.py").write_text(CONFTEST)
     (tmp_path / "test_seeded.py").write_text(SEEDED)
     command = [sys.executable, "-m", "pytest", *options]
@@ -67,7 +69,7 @@ def test_slow(worker_id):
 """
 
 
-def test_without_root_each_worker_has_its_own_network_namespace_and_no_extra_privileges(tmp_path: Path) -> None:
+def test_each_pytest_worker_gets_its_own_network_namespace_even_without_root(tmp_path: Path) -> None:
     as_user = ["unshare", "--map-user=1000", "--map-group=1000"]
     if not loopback.succeeds(*as_user, *loopback.LAUNCHER, sys.executable, "-c", "import dkv"):
         pytest.skip(f"needs {loopback.NEEDS}")
@@ -92,7 +94,7 @@ def test_a_leaked_socket_fails_a_test_in_the_file_that_leaked_it(tmp_path: Path)
     assert "test_innocent PASSED" in output
 
 
-def test_a_connection_error_fails_its_test_or_its_file_if_a_subprocess_raised_it(tmp_path: Path) -> None:
+def test_an_unhandled_connection_error_fails_the_test_even_if_it_occurred_in_a_subprocess(tmp_path: Path) -> None:
     (tmp_path / "conftest.py").write_text(CONFTEST)
     imports = "from dkv.runtime import connection_errors as errors\n"
     (tmp_path / "test_1.py").write_text(f"{imports}def test_inside(): errors.ConnectionErrors().note(0, KeyError())\n")
@@ -106,7 +108,7 @@ def test_a_connection_error_fails_its_test_or_its_file_if_a_subprocess_raised_it
     assert re.findall(r"::(\w+) ERROR", output) == ["test_inside", "test_process"], output
 
 
-def test_a_pytest_within_a_test_does_not_inherit_the_options(tmp_path: Path) -> None:
+def test_a_nested_pytest_run_does_not_inherit_the_options_of_the_outer_run(tmp_path: Path) -> None:
     (tmp_path / "conftest.py").write_text(CONFTEST)
     (tmp_path / "test_1.py").write_text("import os\ndef test_it(): assert 'PYTEST_ADDOPTS' not in os.environ\n")
     variables = os.environ | VARIABLES | {"PYTEST_ADDOPTS": "--basetemp=data"}

@@ -111,7 +111,7 @@ def test_a_changed_resource_limit_applies_to_the_next_forked_process(tmp_path):
         assert child.returncode == -signal.SIGKILL
 
 
-def test_another_build_of_dkv_is_started_normally_instead_of_forked(tmp_path):
+def test_a_different_copy_of_dkv_is_started_as_a_new_process_instead_of_being_forked(tmp_path):
     (tmp_path / "dkv").mkdir()
     (tmp_path / "dkv/__init__.py").write_text("raise SystemExit(42)")
     assert ForkingPopen(DKV, cwd=tmp_path).wait(60) == 42
@@ -146,5 +146,5 @@ def is_alive(process):
 
 
 @pytest.mark.real_starts
-def test_the_marker_switches_forking_off():
+def test_tests_marked_for_real_process_starts_do_not_use_the_fork_server():
     assert subprocess.Popen is RealPopen

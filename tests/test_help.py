@@ -36,7 +36,7 @@ def help_of(path: str) -> str:
 
 
 @pytest.mark.parametrize("path", ["dkv", "dkv shards", "dkv token", "dkv-harness"])
-def test_each_command_is_listed_once_with_a_whole_sentence(path: str) -> None:
+def test_the_help_lists_each_command_once_with_a_full_sentence(path: str) -> None:
     group, listed = command_at(path), help_of(path).partition("Options:")[2]
     rows = re.findall(r"^  ([a-z][a-z-]*)  +(.*(?:\n    .*)*)", listed, re.MULTILINE)
     assert sorted(name for name, _ in rows) == sorted(
@@ -60,7 +60,7 @@ def test_each_alias_of_a_command_is_named_in_its_help() -> None:
             assert f"`{name}`" in help_of(f"dkv-harness {definition.name}")
 
 
-def test_the_help_of_keep_ttl_explains_what_happens_to_a_missing_key() -> None:
+def test_the_help_of_the_keep_ttl_flag_explains_what_happens_to_a_missing_key() -> None:
     assert re.search(r"--keep-ttl .* key is absent.* without a TTL", " ".join(help_of("dkv set").split()))
 
 
@@ -139,7 +139,7 @@ def test_a_misspelt_command_gets_the_nearest_command_as_a_suggestion(typed: str,
 
 
 @pytest.mark.parametrize("path", ["dkv get", "dkv recover", "dkv-harness", "dkv-harness status", "dkv-harness chaos"])
-def test_both_programs_accept_text_and_table_as_the_same_output_format(path: str) -> None:
+def test_the_output_formats_text_and_table_are_synonyms_in_both_programs(path: str) -> None:
     context = click.Context(command_at(path))
     (option,) = [each for each in context.command.params if "-o" in each.opts]
     assert [option.process_value(context, name) for name in ("text", "table", "json")] == ["text", "text", "json"]

@@ -80,7 +80,7 @@ def test_no_source_file_swallows_all_errors_or_imports_pickle() -> None:
     assert not found, found
 
 
-def test_the_source_checks_detect_a_missing_docstring_pickle_and_swallowed_errors() -> None:
+def test_the_source_checks_detect_missing_docstrings_pickle_imports_and_swallowed_errors() -> None:
     text = "import pickle\ndef run():\n    try: pass\n    except Exception: pass\n"
     assert [*unexplained("bad.py", text), *swallows_or_unpickles("bad.py", text)] == [
         "a module says what it is",
@@ -106,12 +106,12 @@ def imports_tests(name: str, text: str) -> Iterator[str]:
 
 
 @pytest.mark.slow
-def test_tests_share_code_only_through_support_modules() -> None:
+def test_shared_helpers_are_imported_from_support_modules_and_not_from_test_files() -> None:
     found = findings(imports_tests, "tests")
     assert not found, found
 
 
-def test_each_form_of_importing_a_test_file_is_found() -> None:
+def test_the_import_check_detects_every_way_of_importing_a_test_file() -> None:
     forms = ["import tests.test_a", "from tests import b, test_a", "def f():\n    from .test_a import b"]
     assert [text for text in forms if not any(imports_tests("bad.py", text))] == []
     assert not any(imports_tests("good.py", "from tests.system.testbed import latest_run"))

@@ -54,7 +54,7 @@ def test_broken_links_are_found(tmp_path: Path) -> None:
     assert broken_links(page) == ["#comment", "gone.md"]
 
 
-def test_each_committed_result_run_is_linked_from_a_manual_page() -> None:
+def test_each_result_directory_in_the_repository_is_linked_from_the_manual() -> None:
     """The index of the runs links all of them, so it does not count."""
     used = {run for page in MANUAL for run in re.findall(r"\]\([./]*results/([^/)]+)/", page.read_text())}
     kept = {run.name for run in RUNS for name in ENTRIES if (run / name).exists()}
@@ -105,7 +105,7 @@ def test_source_paths_named_in_the_manual_exist(page: Path) -> None:
     assert missing_sources(page.read_text()) == []
 
 
-def test_missing_sources_are_found() -> None:
+def test_the_manual_check_detects_references_to_missing_source_files() -> None:
     there = "`raft/host.py` `host.py` `dkv/raft/` `nodes/n1/data/` `python -m tests.sim --seed 1`"
     gone = "`kv/host.py` `ost.py` `dkv/gone/` `python -m tests.gone`"
     assert missing_sources(f"{there} {gone}") == ["kv/host.py", "ost.py", "dkv/gone/", "tests.gone"]
@@ -144,11 +144,11 @@ def wrong_commands(text: str) -> list[str]:
 
 
 @pytest.mark.parametrize("page", MANUAL, ids=lambda page: str(page.relative_to(ROOT)))
-def test_named_commands_and_flags_exist(page: Path) -> None:
+def test_commands_and_flags_named_in_the_manual_exist(page: Path) -> None:
     assert wrong_commands(page.read_text()) == []
 
 
-def test_wrong_commands_are_found() -> None:
+def test_the_manual_check_detects_unknown_commands_and_flags() -> None:
     right = "`dkv COMMAND --help` `dkv lock a -- ls -l` `dkv-harness -o json up 3 --node-command 'x --y'`"
     wrong = "`dkv --nodes URL`\n```sh\ndkv shards sett\ncat a | dkv-harness check \\\n  --pag b\n```"
     assert wrong_commands(f"{right} {wrong}") == ["dkv sett", "dkv-harness --pag", "dkv --nodes"]
@@ -173,7 +173,7 @@ def test_each_trouble_code_is_explained_in_the_operations_page() -> None:
     assert [code for code in CODES if f"`{code}`" not in table] == []
 
 
-def test_each_command_and_setting_is_listed() -> None:
+def test_the_manual_lists_every_command_and_setting() -> None:
     context, commands, settings = click.Context(program), prose(DOCS / "commands.md"), prose(DOCS / "settings.md")
     assert [name for name in program.list_commands(context) if f"`dkv {name}" not in commands] == []
     serve = program.get_command(context, "serve")

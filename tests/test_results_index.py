@@ -17,7 +17,7 @@ def test_the_committed_index_matches_the_one_generated_from_the_result_directori
     assert (RESULTS / index.README).read_text("utf-8") == index.index(RESULTS)
 
 
-def test_no_result_has_a_path_of_the_machine_that_made_it() -> None:
+def test_no_result_file_contains_an_absolute_local_path() -> None:
     files = [path for run in index.kept_runs(RESULTS) for path in run.rglob("*") if path.is_file()]
     assert [path for path in files if re.search(rb"(?<![\w.])/(tmp|home|root|work|Users)/", path.read_bytes())] == []
 
@@ -62,7 +62,7 @@ def test_a_page_in_a_legacy_encoding_is_refused_with_its_name_and_line(tmp_path:
         index.index(tmp_path)
 
 
-def test_the_index_lists_results_with_rebased_links_and_omits_itself(tmp_path: Path) -> None:
+def test_the_index_links_to_each_result_by_a_relative_path_and_omits_itself(tmp_path: Path) -> None:
     for name, content in {
         "b/summary.md": "# B\n\n> See [here](x.md), [there](https://example.org/y), [a part](#part) | and more.\n",
         "b/README.md": "> Not this.\n",

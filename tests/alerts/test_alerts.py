@@ -39,7 +39,7 @@ def test_promtool_accepts_the_shipped_prometheus_config_and_rules() -> None:
 @pytest.mark.slow
 @pytest.mark.skipif(shutil.which("prometheus") is None, reason="prometheus is not installed")
 @pytest.mark.timeout(400)
-def test_an_alert_fires_and_ends_and_every_query_has_data(tmp_path: Path) -> None:
+def test_a_memory_alert_fires_and_resolves_and_every_monitoring_query_returns_data(tmp_path: Path) -> None:
     queries = [*dashboard_queries(), *set(re.findall(r"\bdkv_\w+", RULES)), "dkv_no_such_metric"]
     outcome = conduct(TRIALS["nearly-full"], tmp_path, queries)
     assert outcome.flaws == []

@@ -24,7 +24,7 @@ def rounds(name, values):
         ("busy-set-p99", [300, 300], "≈ 300"),
     ],
 )
-def test_a_speed_table_cell_is_marked_by_comparison_with_a_constant_baseline(name, values, cell):
+def test_a_speed_table_cell_is_bold_only_if_it_is_clearly_worse_than_the_baseline(name, values, cell):
     assert speed.marked(rounds(name, values), rounds(name, [200] * 4)) == cell
 
 

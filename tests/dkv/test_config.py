@@ -20,7 +20,7 @@ def test_a_minimal_configuration_gets_the_defaults() -> None:
     assert str(config.rest) == "127.0.0.1:30000"
 
 
-def test_flag_beats_environment_beats_file_beats_default(tmp_path: Path) -> None:
+def test_settings_take_precedence_in_the_order_flag_environment_file_default(tmp_path: Path) -> None:
     file = tmp_path / "dkv.toml"
     file.write_text('id = "file"\nrest = "127.0.0.1:1"\nraft = "127.0.0.1:2"\non-follower = "forward"\n')
     environ = {"DKV_CONFIG": str(file), "DKV_ID": "env", "DKV_REST": "127.0.0.1:3", "DKV_DATA_DIR": "/e"}
@@ -41,7 +41,9 @@ def test_flag_beats_environment_beats_file_beats_default(tmp_path: Path) -> None
         ({"advertise_raft": "db1"}, "127.0.0.1:9"),
     ],
 )
-def test_the_advertised_rest_address_follows_from_the_address_settings(settings: dict[str, str], told: str) -> None:
+def test_the_advertised_rest_address_prefers_the_rest_specific_setting_to_the_general_one(
+    settings: dict[str, str], told: str
+) -> None:
     assert str(load({**LEAST, **settings}, {}).endpoints["rest"].told(9)) == told
 
 
@@ -80,7 +82,7 @@ def test_raft_options_come_from_the_file(tmp_path: Path) -> None:
     "value",
     [["127.0.0.1:1", "127.0.0.1:2"], ("127.0.0.1:1,127.0.0.1:2",), "127.0.0.1:1, 127.0.0.1:2,"],
 )
-def test_join_may_be_repeated_or_separated_by_commas(value: object) -> None:
+def test_the_join_option_accepts_repeated_and_comma_separated_addresses(value: object) -> None:
     assert load({**LEAST, "join": value}, {}).join == (Address("127.0.0.1", 1), Address("127.0.0.1", 2))
 
 
@@ -108,7 +110,7 @@ def test_addresses_parse_and_print(text: str, address: Address) -> None:
         ("::1", None),
     ],
 )
-def test_only_a_dedicated_loopback_address_is_used_as_the_source_address(
+def test_outgoing_connections_bind_to_the_nodes_address_only_for_a_non_default_loopback_address(
     host: str, source: tuple[str, int] | None
 ) -> None:
     assert loopback_source(host) == source
@@ -131,7 +133,7 @@ def test_cors_origins_are_normalised_to_the_form_that_browsers_send(given: objec
     assert load(LEAST, {"DKV_CORS_ORIGIN": ",".join(origins)}).cors_origin == origins
 
 
-def test_allowed_hosts_include_the_name_that_the_other_nodes_use() -> None:
+def test_the_advertised_host_name_is_added_to_a_configured_list_of_allowed_hosts() -> None:
     assert load({**LEAST, "advertise_rest": "N1.example:7400"}, {}).host_names == ()
     config = load({**LEAST, "advertise_rest": "N1.example:7400"}, {"DKV_ALLOWED_HOSTS": "LocalHost, dkv.example."})
     assert config.host_names == ("localhost", "dkv.example", "n1.example")
@@ -149,7 +151,9 @@ def test_allowed_hosts_include_the_name_that_the_other_nodes_use() -> None:
         ({"rest": "192.0.2.1:7400"}, False),
     ],
 )
-def test_host_names_are_limited_where_only_loopback_protects_the_keys(flags: dict[str, str], is_limited: bool) -> None:
+def test_an_unauthenticated_node_on_loopback_accepts_only_its_own_host_names_by_default(
+    flags: dict[str, str], is_limited: bool
+) -> None:
     config = load({**LEAST, "advertise_rest": "N1.example:7400", **flags}, {})
     names = ("localhost", "box.example", "box", "box.local", "n1.example")
     assert config.default_host_names("Box.example") == (names if is_limited else ())
@@ -169,7 +173,7 @@ def test_host_names_are_limited_where_only_loopback_protects_the_keys(flags: dic
         ({"tls_cert": None, "tls_key": None, "tls_ca": None}, "allow"),
     ],
 )
-def test_tls_and_tokens_refuse_plain_http_except_in_a_migration_or_behind_a_proxy(flags, plain_http) -> None:
+def test_a_node_with_tls_and_tokens_refuses_plain_http_unless_migrating_or_behind_a_proxy(flags, plain_http) -> None:
     secured = {"tls_cert": "n1.pem", "tls_key": "n1-key.pem", "tls_ca": "ca.pem", "token_file": "token"}
     assert load({**LEAST, **secured, **flags}, {}).plain_http == plain_http
 
@@ -186,7 +190,7 @@ OPEN_PORTS = {**LEAST, "token_file": "token", "advertise": "db1", "raft": "0.0.0
         ({"tls_cert": "c", "tls_key": "k", "tls_ca": "a", "plain_peers": "allow"}, "or --plain-peers refuse, and"),
     ],
 )
-def test_founding_with_tokens_is_refused_while_a_peer_port_is_open_on_all_interfaces(flags, message) -> None:
+def test_a_cluster_requiring_tokens_cannot_be_founded_with_a_peer_port_open_on_all_interfaces(flags, message) -> None:
     with pytest.raises(StartupError) as refused:
         load({**OPEN_PORTS, **flags}, {}).validate_founding()
     assert message in str(refused.value)
@@ -195,7 +199,7 @@ def test_founding_with_tokens_is_refused_while_a_peer_port_is_open_on_all_interf
 @pytest.mark.parametrize(
     "flags", [{"token_file": None}, {"anonymous": "allow"}, {"raft": "192.0.2.1:2", "gossip": "192.0.2.1:3"}]
 )
-def test_founding_is_allowed_without_required_tokens_or_on_specific_addresses(flags) -> None:
+def test_a_cluster_can_be_founded_if_tokens_are_optional_or_peer_ports_use_specific_addresses(flags) -> None:
     load({**OPEN_PORTS, **flags}, {}).validate_founding()
 
 
@@ -355,14 +359,14 @@ def test_numeric_settings_accept_strings_and_integer_settings_accept_floats(tmp_
     assert (options.heartbeat_s, options.keep_entries, options.keep_bytes) == (0.05, 1000, 2_000_000)
 
 
-def test_remove_failed_after_s_accepts_infinity(tmp_path: Path) -> None:
+def test_the_delay_before_removing_a_failed_node_can_be_set_to_infinity(tmp_path: Path) -> None:
     (tmp_path / "dkv.toml").write_text("[autopilot]\nremove_failed_after_s = inf\n")
     config = load({**LEAST, "config": str(tmp_path / "dkv.toml")}, {})
     assert config.autopilot.remove_failed_after_s == SECONDS_MAX
 
 
 @pytest.mark.parametrize(("given", "append_bytes"), [(0, 1), (256, 256), (2**22, 2**22), (2**30, 5 * 2**20)])
-def test_append_bytes_may_be_small_and_is_capped_to_fit_into_a_frame(
+def test_the_configured_append_size_is_capped_at_the_size_that_fits_into_a_frame(
     tmp_path: Path, given: int, append_bytes: int
 ) -> None:
     (tmp_path / "dkv.toml").write_text(f"[raft_options]\nappend_bytes = {given}\nwindow_bytes = {given}\n")
@@ -387,7 +391,7 @@ def test_an_invalid_serve_command_line_exits_with_2_and_a_one_line_message(words
     assert said in done.output
 
 
-def test_the_version_flag_prints_the_build_which_differs_from_release_0_1_0(tmp_path: Path) -> None:
+def test_the_version_flag_prints_the_build_version(tmp_path: Path) -> None:
     done = CliRunner().invoke(program, ["--version"])
     assert done.output == f"dkv, version {dkv.BUILD}\n"
     assert dkv.__version__ != "0.1.0", "which is the released one"
@@ -501,7 +505,7 @@ def test_a_whitespace_only_data_dir_means_the_working_directory() -> None:
     assert load({**LEAST, "data_dir": None}, {"DKV_DATA_DIR": "\r"}) == here
 
 
-def test_times_take_units_and_other_numbers_do_not() -> None:
+def test_only_duration_settings_accept_a_time_unit_suffix() -> None:
     config = load({**LEAST, "shutdown_delay": "500ms", "integrity": {"scrub_interval_s": "2h"}}, {})
     assert (config.shutdown_delay, config.integrity.scrub_interval_s) == (0.5, 7200)
     for wrong in ({"shutdown_delay": "11m"}, {"integrity": {"scrub_bytes_per_s": "11m"}}, {"connections_max": "11m"}):

@@ -41,7 +41,7 @@ def test_a_member_record_with_an_invalid_field_is_refused(changes: dict[str, str
         checked(MemberInfo(**{field: getattr(N4, field) for field in ("identity", "name", "rest", "raft")} | changes))
 
 
-def test_saved_member_hints_are_used_until_the_replicated_member_list_is_complete() -> None:
+def test_the_members_saved_on_disk_are_used_until_the_replicated_member_list_is_complete() -> None:
     directory = Directory(N1, [N2, N3])
     assert [info.name for info in directory.members()] == ["n2", "n3"]
     moved = MemberInfo(N2.identity, N2.name, "127.0.0.1:1", "127.0.0.1:2")
@@ -83,12 +83,12 @@ def test_gossip_updates_member_addresses_but_does_not_change_who_is_a_member() -
     assert hint.rest == N2.rest
 
 
-def test_members_in_ignores_system_rows_that_are_not_member_records() -> None:
+def test_the_member_list_ignores_system_rows_that_are_not_member_records() -> None:
     value = '{"identity":"n1.0000000a","name":"n1","rest":"127.0.0.1:30001","raft":"127.0.0.1:50001"}'
     assert members_in({key_of(N1.identity): Row(value, 1), "\x00other": Row("1", 1)}) == [N1]
 
 
-def test_saved_member_hints_are_loaded_again_and_a_damaged_file_gives_none(tmp_path: Path) -> None:
+def test_the_saved_member_list_is_loaded_again_or_is_empty_if_the_file_is_damaged(tmp_path: Path) -> None:
     path = tmp_path / "members.json"
     assert load_hints(path) == []
     path.write_bytes(encode_hints([N1, N2]))
@@ -97,14 +97,14 @@ def test_saved_member_hints_are_loaded_again_and_a_damaged_file_gives_none(tmp_p
     assert load_hints(path) == []
 
 
-def test_an_empty_member_list_does_not_overwrite_the_hints_file(tmp_path: Path) -> None:
+def test_an_empty_member_list_does_not_overwrite_the_saved_member_list(tmp_path: Path) -> None:
     """A founder stopped before its own row is there must find its former ports again."""
     begun: list[object] = []
     HintsFile(tmp_path / "members.json", lambda work, done: begun.append(work)).remember([])
     assert begun == []
 
 
-def test_hints_are_written_one_at_a_time_and_the_last_ones_win(tmp_path: Path) -> None:
+def test_the_member_list_file_is_written_by_one_job_at_a_time_and_ends_with_the_latest_list(tmp_path: Path) -> None:
     begun: list[tuple[Any, Any]] = []
     file = HintsFile(tmp_path / "members.json", lambda work, done: begun.append((work, done)))
     for members in ([N1], [N1, N2], [N1, N3]):
@@ -120,14 +120,14 @@ def test_hints_are_written_one_at_a_time_and_the_last_ones_win(tmp_path: Path) -
         file.remember([N2]) or begun.pop()[1](ValueError("bug"))
 
 
-def test_name_in_returns_the_node_name_of_an_identity() -> None:
+def test_the_node_name_is_extracted_from_a_node_identity() -> None:
     assert [name_in(identity) for identity in ("n1.0000000a", "n1")] == ["n1", "n1"]
 
 
 # Whom a newcomer was told to join: kept from its first start on.
 
 
-def test_join_targets_are_remembered_for_a_later_start_without_join(tmp_path: Path) -> None:
+def test_join_addresses_are_remembered_for_a_later_start_without_the_join_option(tmp_path: Path) -> None:
     path = tmp_path / "join.json"
     assert recall_targets(path, [], OS_FILES) == ()
     assert not path.exists()
@@ -160,7 +160,7 @@ def test_a_flipped_bit_in_the_hints_file_never_yields_a_wrong_member(tmp_path: P
         assert load_hints(path) in ([], [N1])
 
 
-def test_a_recorded_address_change_overrides_replayed_rows_until_they_are_complete() -> None:
+def test_a_saved_new_member_address_overrides_the_old_one_until_log_replay_is_complete() -> None:
     moved = MemberInfo(N2.identity, N2.name, "127.0.0.9:1", "127.0.0.9:2")
     directory = Directory(N1, [N2], [moved])
     directory.follow([N1, N2], complete=False)

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.real_starts
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("module", "arguments"), [("dkv_harness", ("--help",)), ("dkv", ("--help",))])
-def test_our_modules_run_in_a_directory_with_foreign_packages_of_the_same_name(
+def test_the_harness_starts_its_own_modules_even_if_the_directory_has_packages_of_that_name(
     module: str, arguments: tuple[str, ...], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for package in ("harness", "dkv"):
@@ -25,6 +25,8 @@ def test_our_modules_run_in_a_directory_with_foreign_packages_of_the_same_name(
     assert done.returncode == 0, done.stderr
 
 
-def test_inside_a_checkout_the_module_command_uses_the_modules_of_the_checkout(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_subprocesses_started_inside_a_checkout_use_the_modules_of_that_checkout(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.chdir(Path(__file__).parent.parent.parent)
     assert "-P" not in module_command("dkv")

@@ -115,7 +115,9 @@ LOOK = "['fontFamily', 'color', 'backgroundColor'].map(name => getComputedStyle(
 
 @pytest.mark.slow
 @pytest.mark.skipif(program() is None, reason="no Chromium is installed")
-def test_pages_of_25_nodes_look_alike_and_clip_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_report_pages_with_25_nodes_share_one_style_and_cut_off_no_content(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(synthetic, "NODES", NODES)
     synthetic.write(tmp_path / "chaos", duration_s=9, rate=20)
     (live := tmp_path / "live.html").write_text(large_live_page(), "utf-8")

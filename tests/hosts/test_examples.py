@@ -71,7 +71,7 @@ def test_the_compose_example_restarts_with_its_data_at_new_addresses(deploy: Dep
     assert site.run_inside("n3", "dkv", "get", "colour", *PATIENTLY) == "green"
 
 
-def test_the_kubernetes_example_survives_moved_pods_and_the_loss_of_the_first_volume(deploy: Deploy) -> None:
+def test_the_kubernetes_example_survives_moved_pods_and_the_loss_of_the_first_pods_volume(deploy: Deploy) -> None:
     site = deploy(examples.kubernetes(), IPV4)
     (container,) = examples.spec("StatefulSet")["template"]["spec"]["containers"]
     probes = [container[f"{kind}Probe"]["httpGet"]["path"] for kind in ("startup", "liveness", "readiness")]

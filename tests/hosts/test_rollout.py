@@ -38,7 +38,7 @@ def faults(**changes: Any) -> set[str]:
     return found
 
 
-def test_the_example_starts_and_keeps_its_majority_unlike_other_rollout_policies() -> None:
+def test_the_example_rollout_policy_keeps_a_majority_while_other_policies_fail() -> None:
     assert faults() == set()
     assert faults(podManagementPolicy="OrderedReady") == {"never starts"}
     assert faults(updateStrategy={}) == {f"loses the majority while dkv-{down} is down" for down in (0, 1)}
@@ -78,7 +78,7 @@ def roll_out(cluster: Cluster, directory: Path, rounds: int) -> int:
 
 @pytest.mark.slow
 @needs_kubectl
-def test_the_script_replaces_a_broken_pod_first_and_then_one_at_a_time(tmp_path: Path) -> None:
+def test_the_rollout_script_replaces_a_broken_pod_first_and_then_the_others_one_by_one(tmp_path: Path) -> None:
     cluster = example()
     cluster.pods[0].runs, cluster.template = False, "new"
     assert roll_out(cluster, tmp_path, 20) == 0
@@ -108,7 +108,9 @@ def test_the_rollout_script_evicts_nothing_without_a_pod_disruption_budget(tmp_p
 
 @needs_kubectl
 @pytest.mark.parametrize(("voters", "behind"), [(5, []), (3, ["dkv-0"])], ids=["voters without pods", "a voter behind"])
-def test_the_script_evicts_nothing_while_no_voter_can_be_lost(tmp_path: Path, voters: int, behind: list[str]) -> None:
+def test_the_rollout_script_evicts_no_pod_if_the_cluster_cannot_afford_to_lose_a_voter(
+    tmp_path: Path, voters: int, behind: list[str]
+) -> None:
     cluster = example()
     cluster.template = "new"
     cluster.voters = voters
@@ -117,7 +119,7 @@ def test_the_script_evicts_nothing_while_no_voter_can_be_lost(tmp_path: Path, vo
 
 
 @needs_kubectl
-def test_the_script_keeps_a_lagging_voter_that_the_majority_needs(tmp_path: Path) -> None:
+def test_the_rollout_script_does_not_evict_a_lagging_voter_needed_for_the_majority(tmp_path: Path) -> None:
     cluster = example()
     cluster.template = "new"
     cluster.voters = 5
@@ -138,7 +140,9 @@ def test_the_script_evicts_nothing_while_a_link_is_cut(tmp_path: Path, cut: tupl
 @pytest.mark.slow
 @needs_kubectl
 @pytest.mark.parametrize(("old", "deleted"), [(0, [0]), (1, [])])
-def test_the_script_evicts_only_the_pod_that_does_not_answer(tmp_path: Path, old: int, deleted: list[int]) -> None:
+def test_the_rollout_script_evicts_no_healthy_pod_while_another_pod_is_unresponsive(
+    tmp_path: Path, old: int, deleted: list[int]
+) -> None:
     cluster = example()
     cluster.pods[old].revision = "older"
     cluster.silent = {"dkv-0"}

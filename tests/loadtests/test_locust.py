@@ -105,7 +105,7 @@ def test_importing_several_load_tests_registers_each_flag_once() -> None:
     assert "--dkv-value-size" in done.stdout
 
 
-def test_the_example_files_have_the_same_mix_as_the_packaged_users() -> None:
+def test_the_example_locustfiles_have_the_same_request_mix_as_the_packaged_users() -> None:
     script = """
 from dkv_harness.load import dkv_users
 from loadtests import kv_mixed, kv_read, kv_watch, kv_wide, kv_write
@@ -120,7 +120,7 @@ for user in (kv_mixed.MixedUser, kv_read.ReadHeavyUser, kv_watch.WatchUser, kv_w
     assert done.returncode == 0, done.stderr
 
 
-def test_a_dead_leader_causes_failures_listed_by_code_and_the_run_continues(cluster: Path, tmp_path: Path) -> None:
+def test_a_run_continues_after_the_leader_dies_and_lists_the_failures_by_code(cluster: Path, tmp_path: Path) -> None:
     loads = tmp_path / "loads"
     until = f"open({str(loads)!r}, 'w').close() or (env.stats.num_failures and env.stats.num_requests > 500)"
     run = locust(cluster, "WriteHeavyUser", until=until)

@@ -110,7 +110,7 @@ def test_keys_that_could_not_be_written_are_not_recorded_as_written(make: Make, 
     assert run._observer.record.observed.is_preloaded is (trouble is None)
 
 
-def test_a_worker_that_reports_before_it_measures_is_no_error(make: Make) -> None:
+def test_the_master_accepts_a_report_that_a_worker_sends_before_measuring_starts(make: Make) -> None:
     from dkv_harness.load.roles.coordinating import MasterRun
     from dkv_harness.load.roles.sending import WorkerRun
 
@@ -128,7 +128,7 @@ def test_a_worker_that_reports_before_it_measures_is_no_error(make: Make) -> Non
     ("is_terminal", "ci", "nodes", "started"),
     [(True, "", None, [3]), (False, "true", 5, [5]), (False, "", None, []), (True, "true", None, [])],
 )
-def test_a_temporary_cluster_is_started_at_a_terminal_or_with_the_dkv_nodes_flag(
+def test_a_temporary_cluster_starts_only_in_an_interactive_session_or_with_the_dkv_nodes_flag(
     make: Make, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, is_terminal: bool, ci: str, nodes: int, started: list
 ) -> None:
     run, counts = make(), []
@@ -218,7 +218,7 @@ SHOP, NODE = "http://127.0.0.1:8", "http://127.0.0.1:1"
         (f"{NODE},127.0.0.1:2", SHOP, True, SHOP),
     ],
 )
-def test_a_user_that_is_not_a_kv_user_keeps_its_own_host(
+def test_a_custom_http_user_keeps_its_own_host(
     make: Make, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, flag: str, own: str, with_ours: bool, used: str
 ) -> None:
     from dkv_harness.load.users.user import KvUser
@@ -245,7 +245,7 @@ def test_a_user_that_is_not_a_kv_user_keeps_its_own_host(
         ({"dkv_rate": "600s:1"}, False),
     ],
 )
-def test_a_test_with_a_requirement_must_reach_its_planned_end(make: Make, options: dict, held: bool) -> None:
+def test_a_load_test_with_a_requirement_fails_if_it_is_stopped_early(make: Make, options: dict, held: bool) -> None:
     run = make(**{"dkv_require": "failures=0"} | options)
     run.environment.runner = SimpleNamespace(exceptions={}, target_user_count=1, user_count=1)
     run.begin()
@@ -265,7 +265,7 @@ def test_an_exception_without_a_message_is_still_recorded_as_a_failure(
     assert run.latencies.failures == {("/cart", code): 1}
 
 
-def test_the_run_time_includes_the_time_of_a_slow_test_start_listener(
+def test_the_run_time_includes_the_time_spent_in_a_slow_start_listener(
     make: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     run, now_s = make(dkv_require="failures=0", run_time=600), [0.0]
@@ -281,7 +281,7 @@ def test_the_run_time_includes_the_time_of_a_slow_test_start_listener(
 
 
 @pytest.mark.parametrize(("resets", "causes"), [(False, {Cause.UNCOUNTED, Cause.FAILURES}), (True, set())])
-def test_the_verdict_follows_errors_logged_and_resets_made_directly_in_locust_stats(
+def test_errors_logged_directly_in_locust_stats_fail_the_run_unless_the_stats_are_reset(
     make: Make, resets: bool, causes: set[Cause]
 ) -> None:
     run = make()
@@ -298,7 +298,7 @@ def test_the_verdict_follows_errors_logged_and_resets_made_directly_in_locust_st
     assert run.verdict.causes == causes
 
 
-def test_a_reset_during_data_preparation_discards_the_failures_so_far(make: Make) -> None:
+def test_a_statistics_reset_during_data_preparation_discards_earlier_failures(make: Make) -> None:
     run = make()
     run.starting()
     run.record("/old-cart", 1.5, "not found")
@@ -307,7 +307,9 @@ def test_a_reset_during_data_preparation_discards_the_failures_so_far(make: Make
     assert run.latencies.failures == {}
 
 
-def test_an_exception_fails_only_its_own_test(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_exception_in_one_load_test_does_not_fail_the_next_load_test(
+    make: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
     run, causes = make(), []
     run.environment.runner = SimpleNamespace(exceptions={}, user_count=1)
     monkeypatch.setattr("locust.log.unhandled_greenlet_exception", True)
@@ -415,7 +417,7 @@ def test_an_error_after_the_verdict_of_a_web_ui_test_still_sets_the_exit_code(
 
 
 @pytest.mark.parametrize(("held_s", "resets"), [(0, [True, False]), (3_600, [True, True])])
-def test_statistics_are_no_longer_reset_once_a_user_count_has_been_held(
+def test_statistics_are_not_reset_again_after_the_user_count_has_been_steady(
     make: Make, monkeypatch: pytest.MonkeyPatch, held_s: float, resets: list[bool]
 ) -> None:
     monkeypatch.setattr("dkv_harness.load.roles.coordinating.HOLD_S", held_s)
@@ -431,7 +433,7 @@ def test_statistics_are_no_longer_reset_once_a_user_count_has_been_held(
     assert found == resets
 
 
-def test_a_run_created_by_a_user_greenlet_begins_even_if_that_greenlet_is_killed(
+def test_a_run_still_starts_if_the_user_greenlet_that_created_it_is_killed(
     make: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from dkv_harness.load import run as installing
@@ -447,7 +449,7 @@ def test_a_run_created_by_a_user_greenlet_begins_even_if_that_greenlet_is_killed
     assert (installing.run_of(run.environment), steps) == (run, ["asking", "begun"])
 
 
-def test_a_test_that_ends_during_its_preparation_fails(make: Make) -> None:
+def test_a_load_test_fails_if_it_is_stopped_during_preparation(make: Make) -> None:
     run, is_preparing = make(), Event()
     run.prepare = lambda **_: (is_preparing.set(), gevent.sleep(3600))
     beginning = gevent.spawn(run.begin)
@@ -457,7 +459,7 @@ def test_a_test_that_ends_during_its_preparation_fails(make: Make) -> None:
     assert run.environment.process_exit_code == 1
 
 
-def test_an_increase_of_users_during_events_does_not_reset_their_failures(make: Make) -> None:
+def test_adding_users_during_events_does_not_reset_the_failure_count(make: Make) -> None:
     run = make()
     run._leaves_out_rise = True
     run.begin()
@@ -469,7 +471,9 @@ def test_an_increase_of_users_during_events_does_not_reset_their_failures(make: 
 
 
 @pytest.mark.parametrize(("passed", "starts", "code"), [(0, False, None), (1, False, 0), (0, True, 1), (1, True, 1)])
-def test_a_test_that_a_listener_ends_at_its_start_fails(make: Make, passed: int, starts: bool, code: int) -> None:
+def test_a_load_test_fails_if_a_listener_aborts_it_during_startup(
+    make: Make, passed: int, starts: bool, code: int
+) -> None:
     run = make()
     run.environment.runner = SimpleNamespace(exceptions={}, user_count=1)
     for _ in range(passed):
@@ -553,7 +557,7 @@ def test_the_measured_window_excludes_the_start_and_stop_listeners_of_the_locust
     assert (run.window.seconds, run.window.rate_per_s, run.latencies.successes()) == (1, 1, 4)
 
 
-def test_the_host_attribute_of_a_kv_user_class_selects_the_cluster(make: Make) -> None:
+def test_the_host_attribute_of_a_key_value_user_class_selects_the_cluster(make: Make) -> None:
     from dkv_harness.load.users.user import KvUser
 
     user = type("Ours", (KvUser,), {"host": "127.0.0.1:1,127.0.0.1:2"})
@@ -568,7 +572,7 @@ def test_the_host_attribute_of_a_kv_user_class_selects_the_cluster(make: Make) -
     assert run.nodes.known == ("127.0.0.1:3", "127.0.0.1:4"), "a visitor's host must not get the token"
 
 
-def test_reset_after_stop_clears_the_page_but_not_the_exit_code(make: Make) -> None:
+def test_resetting_statistics_after_a_failed_test_clears_the_page_but_keeps_exit_code_1(make: Make) -> None:
     run = make()
     run.environment.runner = SimpleNamespace(exceptions={}, user_count=1)
     for _ in range(2):
@@ -584,7 +588,9 @@ def test_reset_after_stop_clears_the_page_but_not_the_exit_code(make: Make) -> N
     assert run.environment.process_exit_code == 1
 
 
-def test_the_table_of_nodes_omits_the_load_after_the_measurement(make: Make, capsys: pytest.CaptureFixture) -> None:
+def test_the_node_table_omits_requests_made_after_the_measurement_ended(
+    make: Make, capsys: pytest.CaptureFixture
+) -> None:
     run = make()
     run.environment.runner = SimpleNamespace(exceptions={}, user_count=1)
     run.begin()
@@ -676,9 +682,7 @@ def test_users_that_stop_early_are_recorded_in_the_observed_load(make: Make) -> 
     assert (load.asked.users, load.observed.users, load.observed.idle_s) == (5, 3, pytest.approx(9))
 
 
-def test_a_worker_quits_by_its_own_timer_when_the_masters_heartbeat_stops(
-    make: Make, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_worker_quits_when_the_masters_heartbeat_stops(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     from dkv_harness.load.roles import workers
 
     monkeypatch.setattr(workers, "MASTER_HEARTBEAT_TIMEOUT", 0.01)

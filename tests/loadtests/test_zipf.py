@@ -41,7 +41,7 @@ def test_an_invalid_count_or_exponent_is_refused(count: int, exponent: float) ->
 
 
 @pytest.mark.parametrize("exponent", [0.0, 0.5, 0.99, 1.0, 1.2])
-def test_ranks_beyond_the_table_follow_the_law(exponent: float) -> None:
+def test_ranks_beyond_the_precomputed_table_follow_the_zipf_distribution(exponent: float) -> None:
     count = 20 * TABLE_RANKS
     rng, zipf = random.Random(42), Zipf(count, exponent)
     drawn = [zipf.draw(rng) for _ in range(DRAWS)]
@@ -51,7 +51,9 @@ def test_ranks_beyond_the_table_follow_the_law(exponent: float) -> None:
         assert share == pytest.approx(sum(weights[first:]) / sum(weights), abs=0.01)
 
 
-def test_the_ranks_around_the_end_of_the_table_are_equally_likely_without_skew(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_all_ranks_are_equally_likely_with_exponent_zero_even_beyond_the_precomputed_table(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr("dkv_harness.workloads.zipf.TABLE_RANKS", 2)
     monkeypatch.setattr("dkv_harness.workloads.zipf._TAIL_START", 2.5)
     rng, zipf = random.Random(42), Zipf(5, 0)

@@ -62,7 +62,7 @@ def test_a_write_that_outlasts_the_election_timeout_causes_no_election():
     assert stage[A].term == 1
 
 
-def test_partly_received_messages_keep_the_leader_but_do_not_confirm_a_read():
+def test_partly_received_messages_keep_the_leader_from_stepping_down_but_confirm_no_read():
     stage = LimitedStage()
     stage.isolate(A)
     read = stage.read(A, "k")
@@ -84,7 +84,7 @@ def test_a_hung_leader_is_replaced_once_its_queued_bytes_have_been_delivered(siz
     assert stage[B].leader in (B, C)
 
 
-def test_a_returning_follower_catches_up_without_resent_entries_or_a_long_send_queue():
+def test_a_restarted_follower_catches_up_without_duplicate_entries_or_a_long_send_queue():
     stage = LimitedStage()
     stage.crash(C)
     stage.fill(100, 100_000)
@@ -102,7 +102,7 @@ def test_a_returning_follower_catches_up_without_resent_entries_or_a_long_send_q
     assert not stage[A].leadership.is_filling_link()
 
 
-def test_a_follower_receives_a_full_replication_window_during_one_slow_flush():
+def test_the_leader_sends_a_full_replication_window_to_a_follower_that_has_not_yet_replied():
     stage = LimitedStage()
     stage.crash(C)
     stage.fill(100, 100_000)
@@ -116,7 +116,7 @@ def test_a_follower_receives_a_full_replication_window_during_one_slow_flush():
     assert stage[A].status().peers[C].last_contact_s > 1
 
 
-def test_a_learner_that_lacks_a_few_large_entries_gets_no_vote_yet():
+def test_a_learner_is_not_promoted_while_it_still_lacks_a_few_large_entries():
     stage = LimitedStage()
     stage.fill(7, 900_000)
     stage.enter(D)
@@ -127,7 +127,7 @@ def test_a_learner_that_lacks_a_few_large_entries_gets_no_vote_yet():
     assert added.succeeded
 
 
-def test_one_lost_append_does_not_resend_the_window_for_each_refusal():
+def test_one_lost_append_message_does_not_make_the_leader_resend_entries_many_times():
     stage = LimitedStage(replace(OPTIONS, append_bytes=20_000, window_bytes=200_000))
     stage.crash(B)
     writes = []

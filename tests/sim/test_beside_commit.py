@@ -39,7 +39,7 @@ def go_on_beside_commit(stage, sender, me):
     return send_early(stage, me)
 
 
-def test_during_a_flush_a_leader_acknowledges_only_durable_writes_and_sends_no_heartbeat(stage):
+def test_a_leader_acknowledges_only_durable_writes_while_a_flush_is_running(stage):
     flushed = stage.write(A, "flushed")
     stage.turn(A)
     stage.deliver(A, B)
@@ -63,7 +63,7 @@ def test_a_single_voter_acknowledges_a_write_only_after_its_own_flush():
     assert not write.ended
 
 
-def test_a_reading_follower_learns_of_a_commit_while_the_leader_is_still_flushing(stage):
+def test_a_follower_read_completes_while_the_leader_is_flushing_a_later_write(stage):
     stage[B].follower.note_local_reader()
     stage.write(A, "colour", "green")
     stage.turn(A)
@@ -93,7 +93,7 @@ def test_a_follower_applies_entries_for_a_read_while_it_flushes_a_later_entry(st
     assert read.succeeded
 
 
-def test_a_leader_that_was_paused_may_step_down_while_its_flush_is_running(stage):
+def test_a_leader_steps_down_during_a_flush_if_it_has_not_heard_from_a_majority_for_too_long(stage):
     stage.write(A, "flushed")
     stage.turn(A)
     stage.deliver(A, B)

@@ -70,7 +70,7 @@ def test_a_flipped_journal_bit_is_harmless_even_if_a_lagging_node_starts_first()
     assert not damage_stories.one_bad_bit(in_segment=False)
 
 
-def test_a_node_with_a_flipped_segment_bit_elects_no_lagging_node_and_is_replaced() -> None:
+def test_a_node_with_a_damaged_log_segment_is_replaced_without_electing_a_lagging_node() -> None:
     assert damage_stories.one_bad_bit(in_segment=True)
 
 
@@ -82,12 +82,12 @@ def test_the_leader_detects_a_data_directory_restored_from_an_old_copy_with_a_lo
     assert damage_stories.put_back_to_a_longer_log()
 
 
-def test_a_new_segment_may_be_lost_during_a_roll_before_its_generation_has_begun() -> None:
+def test_losing_a_new_log_segment_is_harmless_if_the_journal_does_not_refer_to_it_yet() -> None:
     assert damage_stories.segment_lost_within_a_roll() > 0
 
 
 @pytest.mark.slow
 @pytest.mark.plain
 @pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.name)
-def test_disabling_any_damage_detection_rule_is_detected(rule: Rule) -> None:
+def test_the_simulation_fails_if_any_damage_detection_rule_is_disabled(rule: Rule) -> None:
     assert rule.missed() is not None

@@ -53,12 +53,12 @@ def test_the_first_seeds_of_the_membership_simulation_keep_the_invariants(seed):
     assert MembersWorld(seed).run().total() > 0
 
 
-def test_restoring_from_damaged_directories_gives_both_complete_and_partial_results():
+def test_simulated_restores_from_damaged_directories_include_complete_and_partial_restores():
     outcomes = {Trial(seed).run() for seed in range(30)}
     assert outcomes >= {"whole", "entries missing"}
 
 
-def test_converting_the_log_of_a_stopped_node_keeps_the_invariants():
+def test_converting_a_stopped_nodes_log_to_the_new_format_keeps_the_invariants():
     seed = conversion.ORIGINS.index("a stopped node")
     assert conversion.run(range(seed, seed + 1)).total() > 0
 

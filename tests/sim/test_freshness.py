@@ -82,7 +82,7 @@ class FreshStage(Stage):
 
 @pytest.mark.parametrize("size", [3, 4, 5])
 @pytest.mark.parametrize("seed", range(8))
-def test_no_read_is_older_than_its_bound_under_random_partitions(seed: int, size: int) -> None:
+def test_no_read_is_staler_than_its_freshness_bound_under_random_partitions(seed: int, size: int) -> None:
     rng = random.Random(seed)
     stage = FreshStage(*FIVE[:size])
     reads = []
@@ -99,7 +99,7 @@ def test_no_read_is_older_than_its_bound_under_random_partitions(seed: int, size
     assert {read.succeeded for read in reads if read.ended} == {True, False}
 
 
-def test_heartbeats_of_a_cut_off_leader_do_not_make_a_state_fresh() -> None:
+def test_heartbeats_from_a_cut_off_leader_do_not_let_a_follower_serve_fresh_reads() -> None:
     stage = FreshStage(*FIVE)
     stage.write_at_leaders()
     stage.pass_time(0.1)
@@ -114,7 +114,7 @@ def test_heartbeats_of_a_cut_off_leader_do_not_make_a_state_fresh() -> None:
     assert isinstance(read.error, Timeout)
 
 
-def test_a_new_leader_that_has_committed_nothing_does_not_make_a_state_fresh() -> None:
+def test_a_follower_serves_no_fresh_read_if_the_new_leader_has_committed_nothing() -> None:
     stage = FreshStage(A, B, C)
     write = stage.write(A, "k")
     stage.turn(A)
@@ -139,7 +139,7 @@ def test_an_up_to_date_follower_serves_reads_with_a_long_freshness_bound_in_an_o
         assert read.succeeded
 
 
-def test_delayed_messages_do_not_make_a_followers_state_fresh_once_they_stop_arriving() -> None:
+def test_messages_delayed_by_congestion_do_not_let_a_follower_serve_fresh_reads_in_an_outage() -> None:
     stage = FreshStage(A, B, C)
     stage.congest(B, 6)
     stage.crash(A, C)
@@ -147,7 +147,7 @@ def test_delayed_messages_do_not_make_a_followers_state_fresh_once_they_stop_arr
     assert stage.fresh_read(B, 600).succeeded
 
 
-def test_past_congestion_does_not_reduce_freshness_in_a_later_outage() -> None:
+def test_a_follower_serves_fresh_reads_in_an_outage_if_earlier_congestion_had_cleared() -> None:
     stage = FreshStage(A, B, C)
     stage.congest(B, 6)
     stage.heal()
@@ -156,7 +156,7 @@ def test_past_congestion_does_not_reduce_freshness_in_a_later_outage() -> None:
     assert stage.fresh_read(B, 2).succeeded
 
 
-def test_messages_delivered_after_a_stalled_link_count_as_old_as_the_stall() -> None:
+def test_messages_held_up_by_a_stalled_link_do_not_make_a_followers_data_count_as_fresh() -> None:
     stage = FreshStage(A, B, C)
     stage.stall((A, B))
     stage.pass_time(0.3)

@@ -31,7 +31,7 @@ def beat(stage):
     return any(isinstance(each, AppendReply) for each in replies)
 
 
-def test_one_heartbeat_in_three_is_answered():
+def test_an_idle_follower_replies_to_only_every_third_heartbeat():
     stage = idle()
     assert sum(beat(stage) for _ in range(30)) == 10
 

@@ -154,7 +154,7 @@ def test_a_follower_reports_an_unreachable_leader_for_only_one_election_timeout(
     assert stage[C].leader == A
 
 
-def test_a_leader_whose_loop_is_stalled_does_not_report_itself_as_the_leader() -> None:
+def test_a_leader_with_a_stalled_event_loop_stops_reporting_itself_as_the_leader() -> None:
     """Its disk is full: it says nothing, hears nothing, and is leader only in its own books."""
     stage = led_by_a(B, C)
     stage.time += OPTIONS.check_quorum_s + STEP_S
@@ -218,7 +218,7 @@ def test_a_leader_that_was_paused_answers_no_stale_read() -> None:
 
 
 @pytest.mark.plain
-def test_without_a_confirmation_round_a_paused_leader_answers_a_stale_read() -> None:
+def test_a_paused_leader_answers_a_stale_read_if_the_leadership_check_for_reads_is_disabled() -> None:
     with applied("a read needs a round"), pytest.raises(Violation, match="stale read"):
         read_at_a_leader_that_slept()
 
@@ -234,7 +234,7 @@ def test_reads_at_every_node_see_the_newest_write() -> None:
         assert all(read.succeeded for read in reads)
 
 
-def test_a_transfer_target_without_links_does_not_start_its_election_later() -> None:
+def test_a_disconnected_leadership_transfer_target_starts_no_election_after_reconnecting() -> None:
     """An election that it kept in store would depose a working leader as soon as its links are back."""
     stage = led_by_a(B, C)
     for other in (A, C):
@@ -270,7 +270,7 @@ def test_a_transfer_under_load_succeeds_and_loses_nothing(target: str | None) ->
     stage.reckon()
 
 
-def test_a_transfer_to_a_node_that_does_not_answer_is_given_up() -> None:
+def test_a_leadership_transfer_to_an_unresponsive_node_fails_and_writes_resume() -> None:
     stage = led_by_a(B, C)
     stage.isolate(B)
     behind = stage.write(A, "x")
@@ -316,7 +316,7 @@ def test_a_vote_from_another_term_is_not_counted() -> None:
     assert stage[A].is_leader
 
 
-def test_the_state_age_of_an_isolated_leader_grows_once_another_could_be_elected() -> None:
+def test_an_isolated_leader_counts_its_data_as_stale_once_another_leader_could_be_elected() -> None:
     stage = led_by_a(B, C)
     for _ in range(100):
         stage.run(STEP_S)
@@ -356,7 +356,7 @@ def test_a_re_elected_leader_does_not_use_the_match_indexes_of_its_earlier_term(
     assert not write.succeeded
 
 
-def test_a_pending_transfer_ends_with_the_leadership_and_blocks_no_write_in_a_later_term() -> None:
+def test_an_unfinished_leadership_transfer_blocks_no_write_after_the_node_is_re_elected() -> None:
     stage = led_by_a(B, C)
     stage.isolate(A)
     stage.write(A, "uncommitted")

@@ -132,7 +132,7 @@ def test_promoting_a_learner_that_has_not_caught_up_would_block_writes() -> None
         assert not write.succeeded
 
 
-def test_concurrent_additions_are_queued_but_a_concurrent_second_removal_is_refused() -> None:
+def test_concurrent_additions_are_queued_but_concurrent_removals_are_refused() -> None:
     stage = led_by_a(B, C)
     stage.enter(D)
     stage.enter(E)
@@ -264,7 +264,7 @@ def test_an_append_with_invalid_entries_is_refused(entries: list[Entry]) -> None
     stage.reckon()
 
 
-def test_a_command_that_is_larger_than_an_append_is_replicated_whole() -> None:
+def test_a_command_larger_than_the_append_message_limit_is_still_replicated() -> None:
     stage = led_by_a(B, C)
     write = stage.write(A, "x", padding=4000)
     stage.reckon()
@@ -274,7 +274,7 @@ def test_a_command_that_is_larger_than_an_append_is_replicated_whole() -> None:
 # ---- who comes back
 
 
-def test_a_snapshot_replaces_a_longer_log_of_another_term() -> None:
+def test_a_snapshot_replaces_a_followers_conflicting_log_even_if_that_log_is_longer() -> None:
     """C led alone and has 60 entries that nobody else has; meanwhile the others have forgotten what it needs."""
     stage = Stage(A, B, C, options=with_checkpoints())
     stage.elect(C, A, B)
@@ -296,7 +296,7 @@ def test_a_snapshot_replaces_a_longer_log_of_another_term() -> None:
     stage.reckon()
 
 
-def test_a_node_that_was_away_for_long_gets_a_snapshot_and_goes_on() -> None:
+def test_a_node_that_was_down_for_long_catches_up_from_a_snapshot() -> None:
     stage = led_by_a(B, C, options=with_checkpoints())
     stage.crash(C)
     for number in range(50):

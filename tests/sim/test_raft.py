@@ -93,7 +93,7 @@ def test_the_simulation_detects_mutants_that_acknowledge_before_their_disk_commi
 @pytest.mark.parametrize("mutant", [one for one in MUTANTS if "mark" in one.rule], ids=lambda one: one.rule)
 @pytest.mark.plain
 @pytest.mark.slow
-def test_the_simulation_detects_deduplication_mutants_when_the_id_table_overflows(mutant: Mutant) -> None:
+def test_the_simulation_detects_deduplication_bugs_that_occur_when_the_request_id_table_is_full(mutant: Mutant) -> None:
     logging.disable(logging.CRITICAL)
     try:
         assert any(caught_by(mutant, seed, 1) for seed in range(3, 12 * FEW_SEEDS, 12))  # The smallest table.

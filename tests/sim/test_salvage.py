@@ -12,7 +12,7 @@ SEEDS = 300
 
 
 @pytest.mark.slow
-def test_restore_from_damaged_files_yields_a_valid_history_and_reports_what_is_missing() -> None:
+def test_a_restore_from_damaged_files_gives_a_valid_history_and_reports_missing_entries() -> None:
     trials = [Trial(seed) for seed in range(SEEDS)]
     outcomes = Counter(trial.run() for trial in trials)
     assert {trial.kind for trial in trials} == set(KINDS)
@@ -22,5 +22,5 @@ def test_restore_from_damaged_files_yields_a_valid_history_and_reports_what_is_m
 @pytest.mark.slow
 @pytest.mark.plain
 @pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.name)
-def test_disabling_any_restore_rule_is_detected(rule: Rule) -> None:
+def test_the_simulation_fails_if_any_restore_rule_is_disabled(rule: Rule) -> None:
     assert rule.missed() is not None

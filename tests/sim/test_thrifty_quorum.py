@@ -35,7 +35,7 @@ def busy(ask=Stage.write, voters=(A, B, C), options=OPTIONS):
 @ASKS
 @pytest.mark.parametrize("voters", [(A, B, C), (A, B, C, D), (A, B, C, D, E)], ids=len)
 @pytest.mark.slow
-def test_a_busy_leader_sends_most_replication_rounds_to_a_bare_majority(ask, voters):
+def test_a_busy_leader_usually_replicates_only_to_as_many_followers_as_a_majority_needs(ask, voters):
     stage = busy(ask, voters)
     sizes = [len(round_of(stage, ask)) for _ in range(130)]
     assert set(sizes) == {len(voters) // 2, len(voters) - 1}
@@ -44,7 +44,7 @@ def test_a_busy_leader_sends_most_replication_rounds_to_a_bare_majority(ask, vot
 
 
 @ASKS
-def test_rounds_go_to_all_followers_after_an_idle_period_or_with_thrifty_quorum_off(ask):
+def test_a_leader_replicates_to_all_followers_when_idle_or_when_the_optimisation_is_off(ask):
     off = busy(ask, options=replace(OPTIONS, spare_s=0))
     assert [round_of(off, ask) for _ in range(10)] == [{B, C}] * 10
     # One after the other, since the library has one clock in a process.
@@ -55,7 +55,7 @@ def test_rounds_go_to_all_followers_after_an_idle_period_or_with_thrifty_quorum_
 
 
 @ASKS
-def test_a_stalled_follower_delays_one_round_until_the_fallback_timer_fires(ask):
+def test_the_leader_switches_to_another_follower_shortly_after_its_chosen_follower_stalls(ask):
     stage = busy(ask)
     assert round_of(stage, ask) == {B}
     stage.isolate(B)
@@ -106,7 +106,7 @@ def test_all_followers_catch_up_soon_after_the_last_write():
 
 
 @pytest.mark.parametrize("voters", [(A, B, C), (A, B, C, D, E)], ids=len)
-def test_linearizable_reads_at_followers_are_not_delayed_and_keep_the_rounds_small(voters):
+def test_linearizable_reads_at_followers_succeed_without_making_the_leader_replicate_to_all(voters):
     stage, sizes = busy(voters=voters), []
     for reader in 10 * voters[1:]:
         sizes.append(len(round_of(stage)))
@@ -144,7 +144,7 @@ def test_a_follower_with_a_watching_client_is_kept_up_to_date():
         assert stage[C].applied_index == stage[A].applied_index
 
 
-def test_a_transfer_to_a_follower_that_was_left_out_of_rounds_succeeds_at_once():
+def test_leadership_transfers_at_once_to_a_follower_that_the_busy_leader_had_skipped():
     stage = busy()
     stage[A].transfer(C, Ask())
     stage.turn(A)
@@ -152,11 +152,11 @@ def test_a_transfer_to_a_follower_that_was_left_out_of_rounds_succeeds_at_once()
     assert stage[C].is_leader
 
 
-def test_an_append_reply_from_an_older_version_is_decoded_with_lazy_false():
+def test_an_append_reply_from_an_older_version_is_decoded_with_a_default_for_the_new_field():
     assert decode(b"\x95\x02\x07\x09\xc3\xc2") == AppendReply(7, 9, success=True, reset=False, lazy=False)
 
 
-def test_a_read_probe_takes_the_fast_path_only_if_its_term_is_the_durable_current_term():
+def test_a_read_probe_takes_the_fast_path_only_if_its_term_is_current_and_saved_to_disk():
     stage = busy()
     term = stage[A].term
     assert [_is_of_durable_term(ReadProbe(each, 1), stage[B]) for each in (term - 1, term, term + 1)] == [
@@ -168,7 +168,7 @@ def test_a_read_probe_takes_the_fast_path_only_if_its_term_is_the_durable_curren
     assert not any(_is_of_durable_term(ReadProbe(each, 1), stage[B]) for each in (term, term + 1))
 
 
-def test_only_the_reply_that_completes_a_majority_requires_a_turn_of_the_raft_loop():
+def test_only_the_reply_that_completes_a_majority_wakes_the_raft_loop():
     stage = busy(voters=(A, B, C, D, E), options=replace(OPTIONS, spare_s=0))
     stage.write(A, "k")
     stage.turn(A)
@@ -183,7 +183,7 @@ def test_only_the_reply_that_completes_a_majority_requires_a_turn_of_the_raft_lo
     assert needs == [False, True]
 
 
-def test_a_follower_without_readers_applies_in_batches_but_at_once_for_a_read():
+def test_a_follower_applies_entries_in_batches_unless_a_read_is_waiting():
     stage = busy()
     applied = {round_of(stage) and stage[B].applied_index for _ in range(40)}
     assert len(applied) in (2, 3, 4)

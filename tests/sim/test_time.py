@@ -81,7 +81,7 @@ def test_a_key_expires_early_if_a_new_leader_ignores_the_time_of_its_newest_entr
 
 
 @pytest.mark.plain
-def test_an_idle_leader_appends_small_entries_while_its_checkpoint_base_is_large():
+def test_an_idle_leader_appends_filler_entries_so_that_a_checkpoint_can_free_large_entries():
     stage = TimedStage()
     stage.set(A, "large")
     stage.idle(3)

@@ -222,7 +222,7 @@ async def restore_frees_locks(node):
 @pytest.mark.parametrize("start_edge", [True], ids=["lane"], indirect=True)
 @pytest.mark.parametrize("company", ["none", "alone", "others", "all"])
 @pytest.mark.parametrize("name", PROMISES)
-async def test_each_guarantee_is_broken_by_its_own_mutant_and_by_no_other(
+async def test_each_mutant_breaks_exactly_one_guarantee(
     name,
     company,
     inside,  # noqa: F811

@@ -286,7 +286,7 @@ def snapshot_has_uncommitted_voters() -> bool:
 
 @pytest.mark.parametrize("company", ["none", "alone", "others", "all"])
 @pytest.mark.parametrize("name", REPORTED_AGAIN)
-def test_each_bug_scenario_fails_with_its_own_mutant_and_with_no_other(
+def test_each_bug_scenario_fails_only_when_its_own_mutant_is_enabled(
     name: str, company: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     others = [other for other in REPORTED_AGAIN if other != name]
@@ -302,7 +302,7 @@ def test_each_bug_scenario_fails_with_its_own_mutant_and_with_no_other(
     assert ends_well == (name not in effects.read(path))
 
 
-def test_a_cluster_with_all_mutants_still_serves_without_faults(
+def test_a_cluster_with_all_mutants_enabled_works_as_long_as_no_fault_is_injected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = tmp_path / effects.EFFECTS

@@ -49,13 +49,13 @@ def write_failed_run(folder: Path, keys: list[str], effects: Effects) -> None:
         ({A: {"k2"}}, None),
     ],
 )
-def test_a_violation_is_attributed_to_a_mutant_only_if_no_other_acted_on_its_key(
+def test_a_violation_is_blamed_on_a_mutant_only_if_no_other_mutant_touched_the_same_key(
     key: str | None, effects: Effects, culprit: str
 ) -> None:
     assert suspects.culprit(violated(key), effects) == culprit
 
 
-def test_one_run_can_credit_several_mutants_and_the_score_is_saved(tmp_path: Path) -> None:
+def test_one_run_can_count_several_mutants_as_found_in_the_saved_score(tmp_path: Path) -> None:
     write_failed_run(tmp_path, ["k1", "k2"], {A: {"k1"}, B: {"k2"}, C: {"k3"}})
     assert scorer(tmp_path).work(replays_max=0) is Exit.OUT_OF_TIME
     sheet = scorer(tmp_path).sheet
@@ -77,7 +77,7 @@ def test_an_ambiguous_violation_must_be_attributed_to_a_mutant_manually(
     assert set(ASSORTED) - set(sheet.left) == found
 
 
-def test_each_named_mutant_is_matched_to_the_failed_check_on_its_key() -> None:
+def test_a_mutant_is_matched_to_the_failed_check_on_the_key_that_it_touched() -> None:
     checks = [violated("k1"), violated("k2")]
     effects = {A: {"k2"}, B: {"k1"}}
     assert [suspects.likeliest_check(name, checks, effects).key for name in (A, B, NOBODY)] == ["k2", "k1", "k1"]

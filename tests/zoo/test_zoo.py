@@ -102,14 +102,14 @@ def test_the_code_that_each_mutant_patches_is_executed(tmp_path: Path, caplog: p
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", [name for name, mutant in MUTANTS.items() if mutant.groups == 1])
-def test_a_node_with_each_mutant_runs_without_crashing(name: str, tmp_path: Path) -> None:
+def test_no_mutant_makes_a_node_crash_in_normal_operation(name: str, tmp_path: Path) -> None:
     """A patch may still apply and be wrong: the node would end at once, and no testbed be needed to see it."""
     assert "broken" not in _short_life(tmp_path, "--mutant", name)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("settings", sorted({mutant.settings for mutant in MUTANTS.values()} - {()}), ids=" ".join)
-def test_the_settings_that_a_mutant_needs_are_in_force(
+def test_a_node_applies_the_settings_that_a_mutant_needs_without_changing_them(
     settings: tuple[str, ...], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A node that rounds one of them up hides the mutant, and the run says valid."""
@@ -217,7 +217,9 @@ def test_an_inconsistent_backup_is_detected_by_restoring_it(tmp_path: Path) -> N
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(("which", "wrong"), [(("--mutant", "late-get"), "which was set after it"), (("--watch",), "")])
-def test_pipelines_are_out_of_order_only_with_a_mutant(which: tuple[str, ...], wrong: str, tmp_path: Path) -> None:
+def test_pipelined_commands_run_out_of_order_only_on_a_node_with_an_injected_bug(
+    which: tuple[str, ...], wrong: str, tmp_path: Path
+) -> None:
     options = ("--nodes", "1", "--time", "4", "--seed", "1", "--faults", "none", "--backups", "0")
     node = shlex.join([*NODE, *which, "serve"])
     code, told = chaos(tmp_path / "run", *options, "--workload", "pipeline", "--node-command", node)

@@ -63,7 +63,7 @@ async def test_a_node_without_a_leader_is_live_but_not_ready(start_edge: Any) ->
     assert "X-DKV-Leader" not in leader.headers
 
 
-async def test_leader_transfer_join_leave_and_remove_requests_call_their_operations(start_edge: Any) -> None:
+async def test_each_membership_endpoint_calls_the_matching_cluster_operation(start_edge: Any) -> None:
     async with start_edge() as edge:
         assert (await edge.ask("POST", "/leader", {"target": "n2"})).body == {"id": "n2", "rest": "127.0.0.1:2"}
         assert (await edge.ask("POST", "/leader", {"target": None})).status == 200
@@ -132,7 +132,7 @@ async def test_http_metrics_are_labelled_by_route_and_never_contain_keys(start_e
 
 
 @pytest.mark.parametrize(("later", "status"), [({"leader": "ok"}, 200), ({"leader": "none", "disk": "full"}, 503)])
-async def test_readyz_with_wait_keeps_polling_only_while_no_leader_is_known(start_edge, later, status):
+async def test_readyz_with_the_wait_parameter_keeps_polling_only_while_no_leader_is_known(start_edge, later, status):
     async def readiness(deadline):
         return results.pop(0)
 

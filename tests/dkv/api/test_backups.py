@@ -13,7 +13,7 @@ from tests.dkv.protocol.chunks import one_by_one
 pytestmark = pytest.mark.asyncio
 
 
-async def test_a_backup_download_that_is_not_read_times_out_without_buffering_more_chunks():
+async def test_a_backup_download_times_out_if_the_client_never_reads():
     ours, theirs = socket.socketpair()
     chunks = one_by_one([bytes(CHUNK_BYTES)] * 100)
     with theirs:

@@ -105,7 +105,7 @@ async def test_writes_with_different_timeouts_go_into_separate_bundles(start_edg
         assert sorted(link.sizes) == [1, 2]
 
 
-async def test_a_write_that_the_leader_cannot_queue_at_once_is_served_outside_its_bundle(start_edge):
+async def test_a_bundled_write_is_served_separately_if_the_leader_cannot_queue_it_at_once(start_edge):
     async with linked_edges(start_edge) as (leader, follower, _):
         queue_of = leader.store.write_queue
         leader.store.write_queue = lambda commands, group: queue_of(commands, group) if commands[0].key != "1" else None
@@ -113,7 +113,7 @@ async def test_a_write_that_the_leader_cannot_queue_at_once_is_served_outside_it
         assert bundled(leader) == 2
 
 
-async def test_a_write_whose_slot_has_moved_is_sent_by_http(start_edge):
+async def test_a_bundled_write_is_resent_by_http_if_the_key_moved_to_another_shard(start_edge):
     async with linked_edges(start_edge) as (leader, follower, _):
         leader.store.take_write = lambda commands, ticket, deadline: ticket.fail(SlotMoved("Moved."))
         assert (await follower.ask("POST", "/", INCR)).status == 200
@@ -183,7 +183,7 @@ async def test_a_write_that_is_not_safe_to_send_again_is_not_bundled(start_edge)
 
 
 @pytest.mark.parametrize("headers", [{}, MARKED])
-async def test_a_congested_link_is_bypassed_until_it_answers_again(start_edge, headers):
+async def test_writes_are_not_bundled_while_the_link_to_the_leader_is_congested(start_edge, headers):
     clock = standing_clock()
     async with linked_edges(start_edge, clock=clock) as (leader, follower, link):
         asking = await with_held_answer(leader, follower, link, **headers)
@@ -208,7 +208,7 @@ async def test_a_refused_retry_of_an_unanswered_bundled_write_has_an_unknown_out
         assert (await asking).body["outcome"] == "unknown"
 
 
-async def test_a_retry_refused_for_an_expired_mark_reports_unknown_and_offers_no_new_mark(start_edge):
+async def test_a_bundled_write_has_an_unknown_outcome_if_the_retry_is_too_old_to_deduplicate(start_edge):
     clock = standing_clock()
     async with linked_edges(start_edge, clock=clock) as (leader, follower, link):
         asking = await with_held_answer(leader, follower, link, **MARKED)

@@ -78,7 +78,9 @@ async def test_every_public_client_method_is_classified_in_this_file(start_edge,
 
 @pytest.mark.parametrize("kind", [Client, AsyncClient])
 @pytest.mark.parametrize("method", CALLS)
-async def test_a_client_call_keeps_its_connection_on_the_fast_lane(start_edge, inside, monkeypatch, kind, method):
+async def test_client_calls_never_hand_the_connection_over_to_the_slower_aiohttp_server(
+    start_edge, inside, monkeypatch, kind, method
+):
     def note_hand_over(lane, first):
         handed_over.append(first + lane._buffer[lane._at :])
         become_full(lane, first)

@@ -36,7 +36,7 @@ DATE = "Mon, 23 Nov 2026 12:00:00 GMT"
         ('"5"', "*", None),
     ],
 )
-def test_if_match_and_if_none_match_on_a_write_become_a_cas_value_or_are_refused(
+def test_etag_conditions_on_a_write_are_converted_to_an_expected_revision_or_refused(
     if_match: str | None, if_none_match: str | None, cas: int | None
 ) -> None:
     """``cas`` None: refused."""
@@ -68,7 +68,7 @@ def test_if_match_and_if_none_match_on_a_write_become_a_cas_value_or_are_refused
     ],
 )
 @pytest.mark.asyncio
-async def test_a_conditional_read_gets_the_status_that_its_etag_condition_implies(
+async def test_the_status_of_a_conditional_get_depends_on_whether_the_etag_matches(
     start_edge: Any, headers: dict[str, str], status: int
 ) -> None:
     async with start_edge() as edge:

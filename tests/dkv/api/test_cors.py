@@ -125,7 +125,7 @@ async def test_browser_writes_are_accepted_only_from_the_same_or_an_allowed_orig
 
 
 @pytest.mark.asyncio
-async def test_every_route_refuses_unlisted_hosts_and_writes_from_unlisted_origins(start_edge: Any) -> None:
+async def test_every_route_refuses_a_request_with_an_unlisted_host_header(start_edge: Any) -> None:
     async with start_edge(allowed_hosts=["localhost"]) as edge:
         for place in OPERATIONS:
             method, target = re.sub("[{}]", "", place).split()
@@ -197,7 +197,7 @@ async def test_by_default_only_local_host_names_and_the_nodes_own_names_are_serv
 
 
 @pytest.mark.asyncio
-async def test_allowed_hosts_replaces_the_default_local_host_names(start_edge: Any) -> None:
+async def test_the_allowed_hosts_option_replaces_the_default_list_of_host_names(start_edge: Any) -> None:
     async with start_edge(allowed_hosts=["dkv.example"], own_hosts=["box"]) as edge:
         for host, status in [("dkv.example", 200), ("box", 403), ("a.localhost", 403)]:
             assert (await edge.ask("GET", "/status", Host=host)).status == status, host

@@ -134,7 +134,7 @@ def failed_assertion_of_the_state() -> AssertionError:
 
 
 @pytest.mark.parametrize("error", [failed_assertion_of_the_state(), errors.FatalError("disk lied")])
-async def test_a_broken_invariant_ends_the_process(
+async def test_a_broken_invariant_during_a_request_is_fatal_to_the_node(
     start_edge: Any, error: BaseException, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with start_edge() as edge:

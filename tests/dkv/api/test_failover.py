@@ -47,7 +47,9 @@ async def test_a_write_whose_answer_was_lost_takes_effect_once(start_edge, targe
 
 
 @pytest.mark.parametrize(("level", "headers"), [(6, {}), (7, {"X_DKV_Mark": "100", "Idempotency_Key": "own"})])
-async def test_a_forwarded_write_is_not_retried_in_an_old_cluster_or_if_the_caller_retries(start_edge, level, headers):
+async def test_a_follower_does_not_retry_a_write_if_the_cluster_is_outdated_or_the_client_does_the_retries(
+    start_edge, level, headers
+):
     async with pair(start_edge, level) as (leader, follower):
         lose_first_answer(leader)
         answer = await follower.ask("PUT", "/v1/kv/k?forward=1", "v", **headers)
@@ -75,7 +77,7 @@ async def test_a_follower_that_becomes_leader_stops_waiting_for_the_unresponsive
         ("/v1/txn", {"then": [command("get", "k"), command("delete", "k")]}, None, "ANSWER_LOST", "unknown"),
     ],
 )
-async def test_after_a_lost_reply_only_a_stored_refusal_is_reported_as_not_applied(
+async def test_a_refused_retry_has_an_unknown_outcome_unless_the_refusal_is_the_first_attempts_result(
     start_edge, target, body, later, code, outcome
 ):
     async with pair(start_edge) as (leader, follower):
@@ -101,7 +103,9 @@ async def test_a_forwarding_node_without_a_majority_stops_retrying_and_does_not_
 
 
 @pytest.mark.parametrize(("is_in_doubt", "status"), [(False, 200), (True, 410)])
-async def test_an_expired_mark_is_renewed_only_if_no_attempt_had_an_unknown_outcome(start_edge, is_in_doubt, status):
+async def test_a_write_too_old_to_deduplicate_is_resent_only_if_it_was_certainly_not_applied(
+    start_edge, is_in_doubt, status
+):
     async def lost_unapplied(commands, *, deadline):
         del leader.write
         raise LeadershipLost("Deposed.")
@@ -113,7 +117,7 @@ async def test_an_expired_mark_is_renewed_only_if_no_attempt_had_an_unknown_outc
         assert (await follower.ask("POST", "/?forward=1", INCR)).status == status
 
 
-async def test_a_retried_lock_request_reports_the_time_waited_at_the_former_leader(start_edge):
+async def test_the_reported_wait_for_a_lock_includes_the_time_spent_at_the_previous_leader(start_edge):
     clock = standing_clock()
     async with pair(start_edge, clock=clock) as (leader, follower):
         lose_first_answer(leader, lambda: setattr(clock, "now", lambda: 1020.0))
@@ -122,7 +126,9 @@ async def test_a_retried_lock_request_reports_the_time_waited_at_the_former_lead
 
 
 @pytest.mark.parametrize(("level", "stamp", "status"), [(7, "mine", 400), (6, f"{'0' * 24} 100 0", 503)])
-async def test_a_write_with_an_unusable_stamp_header_is_refused_and_not_applied(start_edge, level, stamp, status):
+async def test_a_write_is_refused_if_the_x_dkv_stamp_header_is_malformed_or_unsupported(
+    start_edge, level, stamp, status
+):
     async with start_edge(await marking(level)) as edge:
         answer = await edge.ask("PUT", "/v1/kv/k", "v", X_DKV_Stamp=stamp)
         assert (answer.status, edge.store.machine.get("k")) == (status, None)

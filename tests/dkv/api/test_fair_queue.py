@@ -33,7 +33,7 @@ def serve_one(queue, now):
     return queue.remove(next(iter(queue.running)), now)
 
 
-def test_the_cost_class_of_a_request_depends_on_its_commands_and_bytes():
+def test_requests_are_classified_by_cost_according_to_their_commands_and_size():
     def job(body):
         return costs.of_body(json.dumps(body).encode(), is_single=False)
 
@@ -44,14 +44,14 @@ def test_the_cost_class_of_a_request_depends_on_its_commands_and_bytes():
 
 
 @pytest.mark.parametrize("other", [{"caller": "other"}, {"timeout_s": 2.5}])
-def test_a_second_flow_is_admitted_to_a_full_queue_and_waits_for_at_most_one_job(other):
+def test_a_queue_filled_by_one_caller_still_serves_another_caller_promptly(other):
     queue = FairQueue(1000, 50)
     assert [bool(offer(queue, 1000).retry_after_s) for _ in range(52)] == [False] * 51 + [True]
     job = offer(queue, 1000, **other)
     assert job in serve_one(queue, 0.1) + serve_one(queue, 0.2)
 
 
-def test_a_full_queue_staggers_retry_after_times_over_at_most_one_timeout():
+def test_a_full_queue_gives_refused_requests_staggered_retry_after_times():
     queue = FairQueue(1000, 2)
     times_s = [offer(queue, 1000).retry_after_s for _ in range(200)][3:]
     assert times_s[:3] == pytest.approx([0.1, 0.15, 0.2])
@@ -60,7 +60,7 @@ def test_a_full_queue_staggers_retry_after_times_over_at_most_one_timeout():
 
 
 @pytest.mark.parametrize("starts", [0, 1, SAMPLES])
-def test_retry_after_is_capped_at_three_timeouts_after_a_slow_start(starts):
+def test_retry_after_never_exceeds_three_times_the_request_timeout(starts):
     queue = FairQueue(1000, 1024)
     jobs = [offer(queue, 1000) for _ in range(100)]
     for _ in range(starts):
@@ -71,7 +71,7 @@ def test_retry_after_is_capped_at_three_timeouts_after_a_slow_start(starts):
 
 
 @pytest.mark.parametrize(("burst", "is_refused"), [(49, False), (80, True)])
-def test_a_burst_is_refused_early_and_only_if_it_cannot_meet_its_deadline(burst, is_refused):
+def test_queued_requests_are_refused_early_if_they_cannot_be_served_before_the_deadline(burst, is_refused):
     queue = FairQueue(1000, 1000)
     jobs, refused_at = [offer(queue, 1000) for _ in range(burst)], {}
     for step in range(1, 60):
@@ -85,7 +85,7 @@ def test_a_burst_is_refused_early_and_only_if_it_cannot_meet_its_deadline(burst,
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_no_class_starves_and_the_capacity_is_exceeded_by_one_job_a_class_at_most(seed):
+def test_no_kind_of_request_starves_in_the_queue_under_random_load(seed):
     rng, queue, sizes = random.Random(seed), FairQueue(WINDOW_MIN, 30), (10, 100, 1200, 9000)
     for step in range(400):
         now = step / 50
@@ -100,7 +100,7 @@ def test_no_class_starves_and_the_capacity_is_exceeded_by_one_job_a_class_at_mos
 
 
 @pytest.mark.parametrize(("round_trip_s", "running_max"), [(0.001, 4), (0.2, 24)])
-def test_the_admission_window_keeps_the_cpu_busy_and_stays_small_at_low_latency(round_trip_s, running_max):
+def test_the_concurrency_limit_adapts_to_keep_the_cpu_busy_with_few_running_requests(round_trip_s, running_max):
     """One processor takes 20 ms for each job, which then waits for the round trip."""
     window, ends, numbers, now, free_at, done, running = Window(), [], count(), 0.0, 0.0, 0, []
     while now < 60:
@@ -116,7 +116,7 @@ def test_the_admission_window_keeps_the_cpu_busy_and_stays_small_at_low_latency(
     assert max(running) <= running_max
 
 
-def test_cheap_requests_temporarily_halve_the_admission_window_for_bulk_requests():
+def test_the_concurrency_limit_for_bulk_requests_is_halved_while_cheap_requests_arrive():
     window = Window()
     window.cheap_count = 1
     assert (window.size(0.0), window.size(SHARED_S)) == (WINDOW_MIN // 2, WINDOW_MIN)
@@ -184,7 +184,7 @@ async def test_a_queued_write_whose_connection_was_reset_is_not_served(start_edg
 
 
 @pytest.mark.asyncio
-async def test_stalled_bulk_requests_release_their_capacity_to_new_requests(start_edge, monkeypatch):
+async def test_stalled_bulk_requests_do_not_block_new_bulk_requests(start_edge, monkeypatch):
     monkeypatch.setattr("dkv.api.admission.bulk.LATE_TICK_S", 60)  # On a busy machine, no request counts as stalled.
     async with start_edge() as edge:
         gate = edge.store.gate = asyncio.Event()

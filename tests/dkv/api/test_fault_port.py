@@ -88,7 +88,7 @@ async def test_an_invalid_fault_request_is_refused_with_a_reason_and_changes_not
 
 
 @pytest.mark.asyncio
-async def test_the_fault_port_refuses_a_foreign_host_header(port) -> None:
+async def test_the_fault_port_refuses_a_request_with_an_unknown_host_header(port) -> None:
     status, document = await port.ask("DELETE", "/faults", headers={"Host": "evil.example"})
     assert (status, document["code"]) == (400, "BAD_REQUEST")
 

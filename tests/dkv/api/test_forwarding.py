@@ -57,7 +57,9 @@ async def test_a_forwarded_request_returns_the_leaders_status_and_headers(start_
     assert large.status == 200
 
 
-async def test_a_follower_in_forward_mode_forwards_by_default_but_never_forwards_leave(start_edge: Any) -> None:
+async def test_a_follower_in_forward_mode_forwards_writes_but_not_a_request_to_leave_the_cluster(
+    start_edge: Any,
+) -> None:
     async with start_edge() as leader, start_edge(on_follower=OnFollower.FORWARD) as follower:
         follow(follower, leader.rest)
         follower.operations.fail = follower.store.fail
@@ -78,7 +80,7 @@ async def test_forward_mode_answers_503_instead_of_redirecting_if_the_leader_was
     assert (answer.status, answer.body["outcome"], answer.body["retryable"]) == (503, "not_applied", True)
 
 
-async def test_the_leader_drops_a_forwarded_lock_waiter_whose_client_disconnected(start_edge: Any) -> None:
+async def test_a_forwarded_lock_request_does_not_keep_the_lock_if_the_client_disconnects(start_edge: Any) -> None:
     async with start_edge() as leader, start_edge(on_follower=OnFollower.FORWARD) as follower, asyncio.timeout(30):
         follow(follower, leader.rest)
         await leader.ask("PUT", "/v1/locks/a?id=holder&ttl=60")
@@ -104,7 +106,9 @@ async def test_a_request_is_forwarded_at_most_once_and_then_redirected(start_edg
         assert not third.store.writes
 
 
-async def test_forwarding_to_an_unreachable_leader_reports_not_applied(start_edge: Any, unused_tcp_port: int) -> None:
+async def test_a_write_forwarded_to_an_unreachable_leader_fails_as_not_applied(
+    start_edge: Any, unused_tcp_port: int
+) -> None:
     async with start_edge() as follower:
         follow(follower, f"127.0.0.1:{unused_tcp_port}")
         answer = await follower.ask("PUT", "/v1/kv/a?forward=1", "1")
@@ -113,7 +117,7 @@ async def test_forwarding_to_an_unreachable_leader_reports_not_applied(start_edg
 
 
 @pytest.mark.parametrize("method", ["PUT", "DELETE"])
-async def test_a_forwarded_write_cut_off_after_sending_reports_unknown_and_is_not_retried(
+async def test_a_forwarded_write_has_an_unknown_outcome_if_the_connection_breaks_after_sending(
     start_edge: Any, method: str
 ) -> None:
     async def first_answers_then_cuts(writer: asyncio.StreamWriter, count: int) -> bool:
@@ -155,7 +159,9 @@ async def test_forwarding_to_an_unresponsive_leader_times_out_with_an_unknown_ou
         assert 0.0 < float(timeout.split(b": ")[1]) < 2
 
 
-async def test_forwarding_times_out_as_unknown_if_the_leader_answers_once_and_then_hangs(start_edge: Any) -> None:
+async def test_a_forwarded_write_times_out_with_an_unknown_outcome_if_a_responsive_leader_freezes(
+    start_edge: Any,
+) -> None:
     """Only a dial that times out at a leader which has just answered means that it is busy and nothing was sent."""
 
     async def answers_once(writer: asyncio.StreamWriter, count: int) -> bool:
@@ -180,7 +186,7 @@ async def test_forwarding_times_out_as_unknown_if_the_leader_answers_once_and_th
         ("DELETE /v1/kv?prefix=a&forward", b"{}"),
     ],
 )
-async def test_a_forwarded_expect_100_write_reports_unknown_if_the_leader_hangs_up(
+async def test_a_write_with_expect_100_continue_has_an_unknown_outcome_if_the_leader_disconnects(
     start_edge: Any, request_line, body
 ) -> None:
     async def hang_up(writer: asyncio.StreamWriter, count: int) -> bool:
@@ -199,7 +205,7 @@ async def test_a_forwarded_expect_100_write_reports_unknown_if_the_leader_hangs_
     assert b'"outcome":"unknown"' in answer
 
 
-async def test_a_half_closed_forwarded_lock_wait_reports_unknown_if_the_leader_hangs(start_edge) -> None:
+async def test_a_client_that_half_closes_a_lock_request_gets_an_unknown_outcome_if_the_leader_hangs(start_edge) -> None:
     async with start_edge() as leader, start_edge() as follower:
         follow(follower, leader.rest)
         await leader.ask("PUT", "/v1/locks/l?id=a&ttl=30")

@@ -35,7 +35,9 @@ async def places_with(status, edge, **headers):
 
 @pytest.mark.parametrize("header", [None, "Bearer", "Bearer wrong", f"Basic {ROOTS[0]}", "Bearer é"])
 @pytest.mark.parametrize("guards_probes", [False, True])
-async def test_every_route_except_pages_and_unguarded_probes_requires_a_token(start_edge, header, guards_probes):
+async def test_every_route_requires_a_token_except_documentation_pages_and_public_health_checks(
+    start_edge, header, guards_probes
+):
     async with start_edge(policy=policy(guards_probes=guards_probes)) as edge:
         refused = await places_with(401, edge, **({"Authorization": header} if header else {}))
         assert set(OPERATIONS) - refused == (PAGES if guards_probes else PAGES | PROBES)
@@ -142,7 +144,7 @@ async def test_rights_are_checked_for_every_item_of_a_request(start_edge, place)
                     assert is_allowed or len(edge.store.writes) == written, body
 
 
-async def test_a_page_token_from_another_caller_does_not_bypass_prefix_rights(start_edge):
+async def test_a_scan_cursor_from_another_caller_gives_no_access_to_forbidden_keys(start_edge):
     async with start_edge(policy=policy()) as edge:
         headers = await shop(edge)
         await edge.ask("POST", "/", [{"cmd": "set", "key": key, "val": ""} for key in ("r/1", "r/2", "x")], **ROOT)
@@ -203,7 +205,7 @@ async def test_a_node_without_a_token_file_still_requires_a_token_once_tokens_ex
 
 @pytest.mark.parametrize("path", ["/v1/kv/r/a", "/v1/kv?prefix=r/", "/v1/locks/r/a", "/v1/tokens"])
 @pytest.mark.parametrize("was_revoked", [False, True])
-async def test_a_lagging_node_checks_a_token_against_its_state_after_catching_up(start_edge, path, was_revoked):
+async def test_a_lagging_node_catches_up_before_it_accepts_or_refuses_an_access_token(start_edge, path, was_revoked):
     async with start_edge(policy=policy()) as leader, start_edge(policy=policy()) as behind:
         token = (await leader.ask("PUT", "/v1/tokens/a", {"admin": True}, **ROOT)).body["token"]
         states = [KeyValue(), leader.store.machine]
@@ -282,7 +284,7 @@ async def test_a_follower_forwards_for_clients_that_would_drop_the_token_on_a_re
             assert (await follower.ask("PUT", "/v1/kv/a", "v", **ROOT)).body["code"] == "NO_LEADER"
 
 
-async def test_forward_mode_forwards_on_every_route_even_if_the_client_keeps_its_token(start_edge):
+async def test_a_follower_in_forward_mode_forwards_even_for_clients_that_can_follow_redirects(start_edge):
     async with start_edge(policy=policy()) as leader:
         store = FakeStore("n2", fail=NotLeader("No.", leader=LeaderHint("n1", leader.rest)))
         async with start_edge(store, policy=policy(), on_follower=OnFollower.FORWARD) as follower:
@@ -372,7 +374,7 @@ async def test_idempotency_keys_are_scoped_per_token_and_shared_by_all_root_toke
         assert [await is_reused("w/3", other_root), await is_reused("w/3", team)] == [True, True]
 
 
-async def test_an_idempotency_key_used_before_the_scoped_ids_upgrade_returns_its_first_reply(start_edge):
+async def test_an_idempotency_key_still_deduplicates_after_the_upgrade_to_separate_keys_per_token(start_edge):
     async with start_edge(policy=policy()) as edge:
         await reach(edge, features.JOURNAL)
         team = {**await shop(edge), "Idempotency_Key": "order-17"}

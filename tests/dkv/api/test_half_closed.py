@@ -59,7 +59,7 @@ async def test_a_body_truncated_by_a_half_close_gets_400_at_once_and_is_not_appl
         assert edge.store.writes == []
 
 
-async def test_a_half_closed_lock_waiter_gets_409_and_does_not_keep_the_lock(start_edge):
+async def test_a_client_that_half_closes_while_waiting_for_a_lock_gets_409_and_no_lock(start_edge):
     async with start_edge() as edge:
         await edge.ask("PUT", "/v1/locks/jobs?id=a&ttl=10")
 

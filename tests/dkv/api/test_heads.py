@@ -73,7 +73,7 @@ OTHER = [
 
 
 @pytest.mark.parametrize(("raw", "expected"), HOT)
-def test_a_fast_lane_request_head_is_parsed_correctly_fresh_and_from_the_cache(
+def test_a_common_request_head_is_parsed_correctly_with_and_without_the_cache(
     raw: bytes, expected: tuple[object, ...]
 ) -> None:
     heads = Heads()
@@ -104,7 +104,7 @@ def test_a_parsed_head_keeps_only_the_headers_that_handlers_use_in_canonical_cas
     assert found.headers == {"Host": found.headers["Host"], "X-DKV-Timeout": "2s", "Idempotency-Key": "k 1"}
 
 
-def test_the_head_cache_is_bounded_and_skips_long_heads_and_those_with_request_ids() -> None:
+def test_the_cache_of_parsed_request_heads_has_a_bounded_size() -> None:
     heads = Heads()
     for number in range(3 * KEPT_HEADS_MAX):
         assert heads.read(head(f"GET /v1/kv/{number} HTTP/1.1")) is not None

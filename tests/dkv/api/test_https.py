@@ -118,7 +118,7 @@ async def test_peer_calls_fall_back_to_plain_http_only_if_plain_peers_is_set(sta
 
 
 @pytest.mark.parametrize("tls_is", ["required", "optional", "off"])
-async def test_an_unverified_node_gets_the_root_token_only_if_tls_is_required(start_edge, pki, tls_is):
+async def test_a_node_sends_the_root_token_to_an_unverified_peer_only_if_tls_is_mandatory(start_edge, pki, tls_is):
     clock = MonotonicClock()
     certificates = None if tls_is == "off" else pki.of("n2", plain_peers=tls_is == "optional")
     egress = Egress(certificates=certificates, root_tokens=lambda: ROOTS)
@@ -154,7 +154,7 @@ async def test_slow_handshakes_run_one_per_event_loop_pass_and_alternate_between
 
 
 @pytest.mark.parametrize(("others_s", "rest_s"), [(9000, 3000), (200, 300)])
-async def test_a_handshake_pacer_with_a_cpu_share_pauses_only_as_long_as_other_work_needs(
+async def test_the_pause_between_tls_handshakes_depends_on_the_cpu_time_used_by_other_work(
     monkeypatch, others_s, rest_s
 ):
     monkeypatch.setattr(tls.time, "thread_time", lambda: others_s + 1000.0 * len(done))
@@ -168,9 +168,7 @@ async def test_a_handshake_pacer_with_a_cpu_share_pauses_only_as_long_as_other_w
 
 
 @pytest.mark.parametrize(("others_s", "steps"), [(0.001, 1), (0.04, 4), (5, 7)])
-async def test_more_handshakes_run_in_an_event_loop_pass_when_other_work_made_the_pass_long(
-    monkeypatch, others_s, steps
-):
+async def test_a_busy_event_loop_runs_more_tls_handshakes_per_iteration_than_an_idle_loop(monkeypatch, others_s, steps):
     monkeypatch.setattr(tls.time, "thread_time", lambda: others_s + 0.003 * len(done))
     pacer, done = tls.Pacer(), []
     for _ in range(8):
@@ -179,7 +177,7 @@ async def test_more_handshakes_run_in_an_event_loop_pass_when_other_work_made_th
     assert len(done) == steps
 
 
-async def test_the_pacer_runs_a_limited_number_of_handshake_steps_per_loop_pass_in_order(monkeypatch):
+async def test_tls_handshake_steps_run_in_order_and_only_a_few_per_event_loop_iteration(monkeypatch):
     monkeypatch.setattr(tls.time, "thread_time", float)
     pacer, done, seen = tls.Pacer(), [], []
     for number in range(3 * tls.STEPS_PER_PASS):
@@ -237,7 +235,7 @@ async def test_tls_verification_accepts_a_host_name_with_a_trailing_dot(start_ed
 
 @pytest.mark.parametrize(("has_tls", "plain_peers"), [(True, False), (False, True), (False, False)])
 @pytest.mark.slow
-async def test_a_watch_relay_follows_the_same_tls_rules_as_other_peer_calls(
+async def test_a_watch_relayed_to_a_peer_uses_plain_http_only_if_plain_peers_is_set(
     start_edge, inside, pki, has_tls, plain_peers
 ):
     egress = Egress(certificates=pki.of("n2", plain_peers=plain_peers))

@@ -24,7 +24,7 @@ def short_passes(monkeypatch):
     monkeypatch.setattr(intake, "RELEASES_PER_PASS", 1)
 
 
-async def test_a_burst_of_uploads_is_read_over_many_loop_passes_and_a_probe_overtakes_it(start_edge, monkeypatch):
+async def test_a_burst_of_uploads_is_read_gradually_so_that_a_health_check_is_answered_first(start_edge, monkeypatch):
     loop = asyncio.get_running_loop()
     probe = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"
     reads = mock.create_autospec(intake.Intake._note_large_read, side_effect=intake.Intake._note_large_read)
@@ -86,7 +86,7 @@ async def test_a_burst_of_small_requests_is_read_over_many_event_loop_passes(
                 assert (await loop.sock_recv(each, 4096)).startswith(status)
 
 
-async def test_a_released_small_request_is_not_paused_again_in_the_same_event_loop_pass(few_small_reads, monkeypatch):
+async def test_a_resumed_connection_is_not_paused_again_in_the_same_event_loop_iteration(few_small_reads, monkeypatch):
     monkeypatch.setattr(intake, "unread_bytes", lambda transport: 100)
     transports = [mock.Mock(is_closing=lambda: False) for _ in range(6)]
     gate = intake.Intake(MonotonicClock(), lambda: transports)
@@ -98,7 +98,7 @@ async def test_a_released_small_request_is_not_paused_again_in_the_same_event_lo
 
 
 @pytest.mark.parametrize(("size_bytes", "released"), [(100, 2), (15_000, 1)])
-async def test_paused_small_requests_are_released_within_a_count_and_byte_limit_per_pass(
+async def test_only_a_limited_number_of_paused_connections_resume_per_event_loop_iteration(
     size_bytes, released, few_small_reads, monkeypatch
 ):
     monkeypatch.setattr(intake, "unread_bytes", lambda transport: size_bytes)
@@ -111,7 +111,7 @@ async def test_paused_small_requests_are_released_within_a_count_and_byte_limit_
     assert sum(not gate.holds(transport) for transport in transports) == released
 
 
-async def test_tls_uploads_paused_by_the_intake_limit_arrive_complete(start_edge, tmp_path, monkeypatch):
+async def test_tls_uploads_arrive_complete_even_if_the_node_pauses_reading_them(start_edge, tmp_path, monkeypatch):
     waiting = mock.Mock(side_effect=intake.unread_bytes)
     monkeypatch.setattr(intake, "unread_bytes", waiting)
     pki = Pki(tmp_path)
@@ -130,7 +130,9 @@ async def test_tls_uploads_paused_by_the_intake_limit_arrive_complete(start_edge
 
 
 @pytest.mark.parametrize("meanwhile", ["nothing", "closed", "paused"])
-async def test_a_released_connection_resumes_reading_unless_closed_or_paused_by_its_protocol(meanwhile, monkeypatch):
+async def test_a_throttled_connection_resumes_reading_unless_it_was_closed_or_paused_for_another_reason(
+    meanwhile, monkeypatch
+):
     monkeypatch.setattr(intake, "unread_bytes", lambda transport: intake.LARGE_BYTES)
     transport = mock.Mock(is_closing=lambda: False)
     gate = intake.Intake(MonotonicClock(), lambda: [transport])
@@ -144,7 +146,7 @@ async def test_a_released_connection_resumes_reading_unless_closed_or_paused_by_
     assert transport.resume_reading.called == (meanwhile == "nothing")
 
 
-async def test_partly_read_requests_and_the_newest_one_are_released_ahead_of_a_burst(monkeypatch):
+async def test_partly_read_requests_and_the_newest_request_are_resumed_first_during_a_burst(monkeypatch):
     monkeypatch.setattr(intake, "unread_bytes", lambda transport: intake.LARGE_BYTES)
     transports = [mock.Mock(is_closing=lambda: False) for _ in range(9)]
     for number, transport in enumerate(transports):
@@ -156,7 +158,7 @@ async def test_partly_read_requests_and_the_newest_one_are_released_ahead_of_a_b
     assert [number for number, transport in enumerate(transports) if not gate.holds(transport)] == [0, 5, 8]
 
 
-async def test_a_connection_paused_by_the_intake_limit_is_not_closed_as_idle(start_edge):
+async def test_a_connection_is_not_closed_as_idle_while_the_node_has_paused_reading_from_it(start_edge):
     async with start_edge() as edge:
         await edge.ask("GET", "/livez")
         [connection] = edge.server._server.connections

@@ -92,7 +92,7 @@ async def test_a_ttl_is_converted_to_milliseconds_and_never_rounded_to_zero(star
 
 
 @pytest.mark.parametrize("level", list(Level))
-async def test_the_read_level_reaches_the_store_and_is_echoed_in_a_response_header(
+async def test_the_requested_read_consistency_level_is_used_and_echoed_in_a_response_header(
     start_edge: Any, level: Level
 ) -> None:
     async with start_edge() as edge:
@@ -105,7 +105,7 @@ async def test_the_read_level_reaches_the_store_and_is_echoed_in_a_response_head
         assert [read["min_index"] for read in edge.store.reads] == [11, 0, 0]
 
 
-async def test_the_default_read_level_is_linearizable_and_freshness_requires_level_none(start_edge: Any) -> None:
+async def test_reads_are_linearizable_by_default(start_edge: Any) -> None:
     async with start_edge() as edge:
         await edge.ask("GET", "/v1/kv/a")
         await edge.ask("GET", "/v1/kv/a?level=none&freshness=500ms")

@@ -293,7 +293,7 @@ async def test_the_fast_lane_and_aiohttp_answer_identically_however_the_body_is_
             assert fast.startswith(b"HTTP/1.1 200 OK")
 
 
-async def test_data_requests_keep_a_connection_on_the_fast_lane_and_status_moves_it_off(start_edge: Any) -> None:
+async def test_a_status_request_hands_the_connection_from_the_fast_http_parser_to_aiohttp(start_edge: Any) -> None:
     async with start_edge() as edge:
         assert (await edge.ask("POST", "/", {"cmd": "set", "key": "a", "val": "1"})).status == 200
         assert (await edge.ask("GET", "/v1/kv/a", X_DKV_Timeout="2s")).status == 200
@@ -305,7 +305,7 @@ async def test_data_requests_keep_a_connection_on_the_fast_lane_and_status_moves
         assert not edge.server._lanes.open
 
 
-async def test_a_client_connection_stays_on_the_fast_lane_after_requesting_a_mark(start_edge: Any) -> None:
+async def test_the_python_clients_first_write_keeps_the_connection_on_the_fast_http_parser(start_edge: Any) -> None:
     async with start_edge() as edge, AsyncClient(edge.rest, timeout=GENEROUS_S) as client:
         await client.set("a", "1")
         assert len(edge.server._lanes.open) == 1

@@ -63,7 +63,7 @@ async def test_a_node_at_its_request_limit_answers_429_but_still_serves_metrics(
 
 
 @pytest.mark.asyncio
-async def test_large_bodies_share_a_byte_limit_and_release_their_share_when_done(start_edge: Any) -> None:
+async def test_a_large_upload_gets_429_while_other_uploads_use_up_the_memory_limit(start_edge: Any) -> None:
     async with start_edge(limits=Limits(in_flight_body_bytes_max=300_000)) as edge:
         for _ in range(3):
             assert (await edge.ask("PUT", "/v1/kv/a", "x" * 200_000)).status == 200
@@ -211,7 +211,7 @@ async def test_neither_a_burst_of_clients_nor_a_slow_body_blocks_health_probes(s
 
 
 @pytest.mark.asyncio
-async def test_readyz_ignores_wait_on_a_connection_over_the_limit(start_edge: Any) -> None:
+async def test_readyz_answers_without_waiting_when_the_node_is_at_the_connection_limit(start_edge: Any) -> None:
     async def readiness(deadline: float) -> dict[str, str]:
         return results.pop(0)
 
@@ -224,7 +224,9 @@ async def test_readyz_ignores_wait_on_a_connection_over_the_limit(start_edge: An
 
 @pytest.mark.asyncio
 @pytest.mark.slow
-async def test_a_reserve_connection_is_freed_if_the_client_does_not_read_its_reply(start_edge, monkeypatch) -> None:
+async def test_a_connection_over_the_limit_is_closed_if_the_client_does_not_read_the_reply(
+    start_edge, monkeypatch
+) -> None:
     def free(places: Places, is_reserved: bool) -> None:
         real_free(places, is_reserved)
         freed.set()
@@ -243,7 +245,7 @@ async def test_a_reserve_connection_is_freed_if_the_client_does_not_read_its_rep
 GET = b"GET /v1/kv/k HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
 
 
-def test_reserve_connections_do_not_count_against_the_connection_limit() -> None:
+def test_spare_connections_for_health_checks_do_not_count_against_the_connection_limit() -> None:
     places = Places(2)
     assert [places.take() for _ in range(8)] == [True] * 2 + [False] * 6
     places.free(False)
@@ -253,7 +255,9 @@ def test_reserve_connections_do_not_count_against_the_connection_limit() -> None
 
 
 @pytest.mark.asyncio
-async def test_a_free_connection_slot_is_used_even_while_many_clients_await_refusal(start_edge: Any) -> None:
+async def test_a_new_client_gets_a_freed_connection_slot_even_while_idle_excess_connections_are_open(
+    start_edge: Any,
+) -> None:
     async with start_edge(limits=Limits(connections_max=1)) as edge:
         places = edge.server._lanes.places
         edge.server._lanes._every_s = 3600.0
@@ -271,7 +275,7 @@ async def test_a_free_connection_slot_is_used_even_while_many_clients_await_refu
 
 
 @pytest.mark.asyncio
-async def test_excess_refusals_are_deferred_to_the_next_sweep_but_probes_are_served_at_once(start_edge: Any) -> None:
+async def test_a_node_at_the_connection_limit_rate_limits_429_replies_but_not_health_checks(start_edge: Any) -> None:
     async with start_edge(limits=Limits(connections_max=1)) as edge:
         lanes = edge.server._lanes
         lanes._every_s, lanes.refusals_left = 3600.0, 1
@@ -289,7 +293,7 @@ async def test_excess_refusals_are_deferred_to_the_next_sweep_but_probes_are_ser
 
 
 @pytest.mark.asyncio
-async def test_a_fast_lane_request_over_the_connection_limit_is_refused_without_aiohttp(start_edge: Any) -> None:
+async def test_a_data_request_over_the_connection_limit_is_refused_without_involving_aiohttp(start_edge: Any) -> None:
     async with start_edge(limits=Limits(connections_max=1)) as edge:
         lanes, handed_over = edge.server._lanes, []
         by_aiohttp = [True] if lanes.hot is None else []
@@ -310,7 +314,9 @@ async def test_a_fast_lane_request_over_the_connection_limit_is_refused_without_
 
 @pytest.mark.plain
 @pytest.mark.asyncio
-async def test_a_sweep_refuses_only_the_oldest_of_many_waiting_requests(start_edge, monkeypatch) -> None:
+async def test_requests_over_the_connection_limit_are_refused_oldest_first_and_a_few_at_a_time(
+    start_edge, monkeypatch
+) -> None:
     monkeypatch.setattr(protocol, "WAITING_PER_SWEEP", 3)
     async with start_edge(limits=Limits(connections_max=1)) as edge:
         lanes = edge.server._lanes

@@ -118,7 +118,7 @@ async def test_a_lock_granted_to_a_disconnected_waiter_passes_to_the_next_waiter
         assert (await waiting).status == 200
 
 
-async def test_a_connected_waiter_is_granted_its_full_ttl_and_an_absent_one_five_seconds(
+async def test_a_lock_granted_to_an_absent_waiter_lasts_only_five_seconds(
     start_edge: Any,
 ) -> None:
     async with start_edge() as edge:
@@ -133,7 +133,9 @@ async def test_a_connected_waiter_is_granted_its_full_ttl_and_an_absent_one_five
         assert promised_s(await edge.ask("PUT", path("gone", ttl=3600))) == 3600, "it came back in time"
 
 
-async def test_an_abandoned_wait_leaves_the_lock_to_a_later_request_that_is_still_committing(start_edge: Any) -> None:
+async def test_an_abandoned_lock_request_does_not_release_a_lock_that_the_same_client_requested_again(
+    start_edge: Any,
+) -> None:
     async with start_edge() as edge:
         await edge.ask("PUT", path("ann", ttl=30))
         reader, writer = await asyncio.open_connection("127.0.0.1", edge.port)
@@ -178,7 +180,7 @@ async def test_a_delay_before_the_reply_is_deducted_from_the_reported_lock_ttl(s
 
 
 @pytest.mark.parametrize("kind", [Busy, NotLeader])
-async def test_a_grant_whose_claim_fails_has_an_unknown_outcome(start_edge: Any, kind: Any) -> None:
+async def test_a_lock_request_has_an_unknown_outcome_if_confirming_the_grant_fails(start_edge: Any, kind: Any) -> None:
     async with start_edge() as edge:
         await edge.ask("PUT", path("a", ttl=10))
         waiting = await begin(edge, 1, path("b", ttl=10, wait=20, forward=1))

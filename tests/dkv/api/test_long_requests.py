@@ -33,7 +33,7 @@ async def give(store, id):
     await store.write([locks.lock("jobs", id, 40_000)], deadline=0)
 
 
-async def test_draining_ends_waiting_requests_in_slices_across_event_loop_passes(start_edge):
+async def test_a_draining_node_ends_only_a_few_waiting_requests_per_event_loop_iteration(start_edge):
     async with start_edge() as edge:
         long_requests = edge.server._long_requests
         room = long_requests.room("wait", 10 * SLICE)
@@ -51,7 +51,7 @@ async def test_draining_ends_waiting_requests_in_slices_across_event_loop_passes
         assert {each.code for each in await waits} == {"SHUTTING_DOWN"}
 
 
-async def test_a_stopping_follower_answers_a_lock_waiter_and_the_waiter_stays_queued(start_edge):
+async def test_a_lock_waiter_stays_queued_when_the_forwarding_follower_shuts_down(start_edge):
     async with pair(start_edge, clock=MonotonicClock()) as (leader, follower):
         await give(leader, "ann")
         waiting = asyncio.create_task(follower.ask("PUT", WAIT))
@@ -73,7 +73,7 @@ async def test_a_lock_waiter_that_disconnects_ends_its_request_but_stays_in_the_
 
 
 @pytest.mark.parametrize("is_free", [True, False])
-async def test_a_forwarded_lock_request_that_half_closes_at_once_gets_the_leaders_decision(
+async def test_a_forwarded_lock_request_is_answered_even_if_the_client_half_closes_at_once(
     start_edge, is_free, monkeypatch
 ):
     monkeypatch.setattr("dkv.api.forwarding.forwarder.LAST_REPLY_S", 3600)
@@ -102,7 +102,7 @@ async def test_a_granted_lock_is_released_if_the_waiter_disconnects_while_claimi
         await until(lambda: holder(edge.store) is None)
 
 
-async def test_a_holder_that_asks_again_and_half_closes_keeps_the_lock_after_a_leader_change(start_edge):
+async def test_a_holder_keeps_the_lock_if_it_repeats_the_request_and_half_closes_during_a_leader_change(start_edge):
     async with pair(start_edge, clock=MonotonicClock()) as (leader, follower):
         await give(leader, "bob")
         own, asked, leader.gate = follower.store, len(leader.deadlines), asyncio.Event()
@@ -120,7 +120,7 @@ async def test_a_holder_that_asks_again_and_half_closes_keeps_the_lock_after_a_l
         assert holder(own) == "bob"
 
 
-async def test_a_lock_request_survives_mark_expiry_and_a_delayed_duplicate_acquires_nothing(start_edge):
+async def test_a_delayed_duplicate_of_a_retried_lock_request_does_not_acquire_the_lock(start_edge):
     async def delayed(commands, *, deadline):
         del leader.write
         copies.append(commands)
@@ -136,7 +136,7 @@ async def test_a_lock_request_survives_mark_expiry_and_a_delayed_duplicate_acqui
 
 
 @pytest.mark.slow
-async def test_a_lock_wait_at_an_unresponsive_leader_times_out_within_a_second_after_the_wait(start_edge):
+async def test_a_lock_request_to_an_unresponsive_leader_times_out_at_most_a_second_late(start_edge):
     async with pair(start_edge, clock=MonotonicClock()) as (leader, follower):
         leader.gate = asyncio.Event()
         waiting = asyncio.create_task(follower.ask("PUT", path("bob", ttl=40, wait="100ms", forward=1)))

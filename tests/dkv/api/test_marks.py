@@ -40,7 +40,7 @@ async def overflow(edge):
         ("POST", "/v1/unlock/l", None),
     ],
 )
-async def test_an_expired_mark_is_refused_as_unknown_and_the_mark_in_the_refusal_is_accepted(
+async def test_a_write_with_an_expired_mark_header_is_refused_and_succeeds_with_a_new_mark(
     start_edge, method, target, body
 ):
     async with start_edge(await marking()) as edge:
@@ -57,7 +57,7 @@ async def test_an_expired_mark_is_refused_as_unknown_and_the_mark_in_the_refusal
         assert again.status == 200
 
 
-async def test_a_forwarded_write_keeps_its_mark(start_edge):
+async def test_a_follower_forwards_the_x_dkv_mark_header_to_the_leader(start_edge):
     async with start_edge(await marking()) as leader:
         mark, store = await overflow(leader), await marking()
         store.name, store.fail = "n2", NotLeader("Elsewhere.", leader=LeaderHint("n1", leader.rest))
@@ -79,9 +79,7 @@ async def test_a_forwarded_write_keeps_its_mark(start_edge):
         (5, "100", "a", "NO_LEADER", "not_applied"),
     ],
 )
-async def test_a_write_with_a_mark_that_the_node_never_issued_is_validated_before_applying(
-    start_edge, level, mark, id, code, outcome
-):
+async def test_a_write_with_a_malformed_or_future_mark_header_is_refused(start_edge, level, mark, id, code, outcome):
     async with start_edge(await marking(level)) as edge:
         reply = await edge.ask("POST", "/", {**SET, "id": id}, X_DKV_Mark=mark)
         assert (reply.body.get("code"), reply.body.get("outcome")) == (code, outcome)
@@ -89,7 +87,7 @@ async def test_a_write_with_a_mark_that_the_node_never_issued_is_validated_befor
 
 
 @pytest.mark.parametrize(("level", "is_packed"), [(5, False), (6, True)])
-async def test_ids_of_an_unmarked_batch_are_packed_into_a_run_once_all_nodes_support_runs(
+async def test_the_idempotency_ids_of_a_batch_are_stored_compactly_once_all_nodes_support_that(
     start_edge, monkeypatch, level, is_packed
 ):
     monkeypatch.setattr(idempotency, "IDS_MAX", 100)

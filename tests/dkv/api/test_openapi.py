@@ -166,7 +166,7 @@ async def outcome(start_edge: Any, place: str, query: dict[str, Any]) -> tuple[A
 
 @pytest.mark.slow
 @pytest.mark.parametrize("place", ASKED)
-async def test_documented_defaults_equal_omission_and_required_parameters_are_enforced(
+async def test_passing_the_documented_default_of_a_parameter_has_the_same_effect_as_omitting_it(
     start_edge: Any, place: str
 ) -> None:
     method, path = place.split()

@@ -25,7 +25,7 @@ OBJECTS = st.dictionaries(FIELDS, SCALARS | st.sampled_from(["set", "get", "del"
 
 @repeatable
 @given(st.binary(max_size=64) | (OBJECTS | st.lists(OBJECTS | SCALARS)).map(lambda body: json.dumps(body).encode()))
-def test_any_body_becomes_valid_commands_or_a_refusal(body: bytes) -> None:
+def test_any_request_body_is_either_parsed_into_valid_commands_or_refused(body: bytes) -> None:
     try:
         parsed = plans.parse_commands(body)
         commands = [plans.to_command(each, "id") for each in (parsed if isinstance(parsed, list) else [parsed])]
@@ -37,7 +37,7 @@ def test_any_body_becomes_valid_commands_or_a_refusal(body: bytes) -> None:
 
 @repeatable
 @given(st.binary(max_size=64) | SCALARS.map(lambda body: json.dumps(body).encode()))
-def test_any_put_body_becomes_a_value_or_a_refusal(body: bytes) -> None:
+def test_any_put_body_is_either_parsed_into_a_string_value_or_refused(body: bytes) -> None:
     try:
         put = plans.parse_put(body)
     except BadRequest:
@@ -75,7 +75,7 @@ def test_an_invalid_duration_raises_bad_request(text: str) -> None:
     ("text", "ok"),
     [("0", True), ("9007199254740992", True), ("9007199254740993", False), ("-1", False), ("", False), ("1e3", False)],
 )
-def test_integer_parameters_are_accepted_only_in_the_range_of_log_revisions(text: str, ok: bool) -> None:
+def test_an_integer_parameter_outside_the_range_of_valid_revisions_is_refused(text: str, ok: bool) -> None:
     if ok:
         assert parameters.parse_integer("x", text) == int(text)
     else:
@@ -134,7 +134,7 @@ def test_unknown_fields_in_a_delete_body_are_ignored_unless_nested_too_deeply():
         plans.parse_delete(b'{"cas":7,"other":%b}' % (b"[" * 500_000 + b"]" * 500_000))
 
 
-def test_a_body_with_only_the_needed_fields_is_parsed_once(monkeypatch):
+def test_a_body_without_extra_fields_is_parsed_in_a_single_pass(monkeypatch):
     full = {"cmd": "set", "key": "a:b", "val": '"\\', "ttl": 5}
     compare = [{"key": "a", "revision": 1, "op": "<"}, {"key": "b", "val": "x"}]
     with monkeypatch.context() as patch:

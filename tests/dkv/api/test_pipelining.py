@@ -71,7 +71,7 @@ async def moving(store, replies, count, rng=None, refused=lambda: None):
     await until(step)
 
 
-async def test_pipelined_sets_and_gets_share_one_log_and_those_for_another_group_wait(start_edge):
+async def test_pipelined_requests_run_together_only_if_they_are_for_the_same_raft_group(start_edge):
     store = Groups()
     first, second = store.groups.values()
     requests = [put("a", 1), get("a"), put("a", 2), get("a", "?level=none"), put("b", 3), get("b")]
@@ -83,7 +83,7 @@ async def test_pipelined_sets_and_gets_share_one_log_and_those_for_another_group
         assert replies[3].headers["x-dkv-effective-level"] == "none"
 
 
-async def test_pipelined_gets_share_one_read_round_and_a_following_set_waits_for_it(start_edge):
+async def test_a_pipelined_set_waits_until_the_gets_before_it_have_finished(start_edge):
     store = Groups()
     group = store.groups["a"]
     async with start_edge(store) as edge, sent(edge, get("a"), get("a"), get("a"), put("a", 1)) as replies:
@@ -181,7 +181,7 @@ async def test_a_draining_node_answers_started_pipelined_requests_before_closing
         assert len(store.writes) == 2
 
 
-async def test_pipelining_is_announced_on_request_and_shared_connections_refuse_other_groups(start_edge):
+async def test_a_pipelined_connection_bound_to_one_raft_group_refuses_keys_of_other_groups(start_edge):
     store, shared = Groups(), "Keep-Alive: pipeline, group=1"
     requests = [put("a", 1, shared), put("b", 2, shared), put("c", 3, shared), put("c", 4, "Keep-Alive: pipeline")]
     async with start_edge(store) as edge:

@@ -21,7 +21,7 @@ class RefusingOnce(FakeStore):
 
 
 @pytest.mark.parametrize(("headers", "status"), [({}, 200), ({"X_DKV_Mark": "0"}, 503)])
-async def test_a_write_during_a_leader_handover_is_refused_only_if_the_caller_retries_itself(
+async def test_a_write_during_a_leader_handover_is_retried_by_the_node_unless_the_client_does_the_retries(
     start_edge, headers, status
 ):
     async with start_edge(RefusingOnce(fail=NoLeader("Handing over.")), clock=standing_clock()) as edge:
@@ -44,7 +44,7 @@ async def test_a_write_is_forwarded_again_only_if_it_had_no_effect(start_edge, e
         assert (answer.status, len(leader.store.writes)) == (200 if writes else 503, writes)
 
 
-async def test_a_leaving_node_serves_while_unready_and_is_ready_again_if_the_leave_is_refused(start_edge):
+async def test_a_node_that_is_leaving_the_cluster_fails_readyz_but_still_serves_requests(start_edge):
     async def leave(deadline):
         await refuse.wait()
         raise MembershipRefused("No.")
@@ -60,7 +60,7 @@ async def test_a_leaving_node_serves_while_unready_and_is_ready_again_if_the_lea
         assert ((await leaving).status, (await edge.ask("GET", "/readyz")).status) == (409, 200)
 
 
-async def test_a_slow_node_fails_readyz_only_with_the_slow_parameter(start_edge):
+async def test_readyz_fails_on_a_slow_node_only_if_the_query_has_the_parameter_named_slow(start_edge):
     statuses = {"": 200, "slow=0": 200, "from=slowlb": 200, "slow": 503, "verbose&slow=true": 503}
     async with start_edge() as edge:
         assert (await edge.ask("GET", "/readyz?slow")).status == 200
@@ -68,7 +68,7 @@ async def test_a_slow_node_fails_readyz_only_with_the_slow_parameter(start_edge)
         assert {query: (await edge.ask("GET", f"/readyz?{query}")).status for query in statuses} == statuses
 
 
-async def test_a_cut_link_to_a_group_leader_fails_readyz_only_with_the_groups_parameter(start_edge):
+async def test_readyz_fails_for_an_unreachable_shard_leader_only_if_the_query_asks_to_check_groups(start_edge):
     statuses = {"": 200, "groups=0": 200, "groups": 503, "wait=60&groups": 503}
     async with start_edge() as edge:
         assert (await edge.ask("GET", "/readyz?groups")).status == 200

@@ -34,7 +34,7 @@ LOGS_ALL = Limits(slow_request_s=-1)
         ("", CLIENT, ""),
     ],
 )
-def test_the_client_is_the_last_address_that_a_trusted_proxy_wrote(peer, header, client):
+def test_the_client_address_is_taken_from_the_last_entry_added_by_a_trusted_proxy(peer, header, client):
     assert PROXIES.client_behind(peer, header, is_forwarded=False) == client
 
 

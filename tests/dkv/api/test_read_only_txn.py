@@ -25,7 +25,7 @@ COMPARISONS = [
 ]
 
 
-async def test_a_read_only_txn_appends_nothing_and_gets_the_same_reply_as_through_the_log(start_edge, inside):
+async def test_a_read_only_transaction_is_answered_correctly_without_a_log_entry(start_edge, inside):
     async with start_edge(await at_latest_level(inside)) as edge:
         for value in "12":
             await edge.ask("PUT", "/v1/kv/a", value)
@@ -60,7 +60,7 @@ async def test_a_retry_with_an_id_gets_the_original_response(start_edge, inside)
     ],
     ids=["a write in the branch that does not run", "large values"],
 )
-async def test_transactions_that_do_not_qualify_for_the_read_path_go_through_the_log(
+async def test_a_transaction_goes_through_the_log_if_either_branch_writes_or_the_values_are_large(
     start_edge, inside, monkeypatch, body
 ):
     monkeypatch.setattr(txn, "READ_BYTES_MAX", 1000)
@@ -72,7 +72,9 @@ async def test_transactions_that_do_not_qualify_for_the_read_path_go_through_the
 
 
 @pytest.mark.parametrize("key", ["a", "elsewhere"], ids=["its slot moves", "it has no replica here"])
-async def test_a_transaction_goes_through_the_log_if_no_local_group_can_serve_it(start_edge, monkeypatch, key):
+async def test_a_read_only_transaction_goes_through_the_log_if_this_node_cannot_read_the_keys(
+    start_edge, monkeypatch, key
+):
     def refuse(keys, level, ticket, deadline):
         ticket.fail(elsewhere())
 

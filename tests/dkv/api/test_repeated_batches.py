@@ -11,7 +11,7 @@ from tests.dkv.api.raw_requests import command
 pytestmark = pytest.mark.asyncio
 
 
-async def test_a_retried_batch_reports_answer_lost_for_a_value_that_it_has_deleted(start_edge):
+async def test_a_retried_batch_gets_an_answer_lost_error_in_place_of_a_value_that_was_deleted(start_edge):
     batch = [command("get", "job"), command("delete", "job"), command("get", "job"), command("get", "other")]
     async with start_edge(await marking(features.LATEST)) as edge:
         await edge.ask("POST", "/", [command("set", "job", "invoice"), command("set", "other", "same")])
@@ -25,7 +25,7 @@ async def test_a_retried_batch_reports_answer_lost_for_a_value_that_it_has_delet
     assert others == first.body[1:]
 
 
-async def test_a_different_batch_that_reuses_one_write_id_reads_current_values(start_edge):
+async def test_a_new_batch_reads_current_values_even_if_it_reuses_one_idempotency_id(start_edge):
     shared = command("set", "once", "1", id="once")
     async with start_edge(await marking(features.LATEST)) as edge:
         for value in "ab":
@@ -33,7 +33,7 @@ async def test_a_different_batch_that_reuses_one_write_id_reads_current_values(s
             assert answer.body[2]["val"] == value
 
 
-async def test_a_retried_random_batch_returns_the_original_replies_or_answer_lost(start_edge):
+async def test_each_reply_to_a_retried_batch_is_the_original_reply_or_an_answer_lost_error(start_edge):
     rng, asked, lost = random.Random(1), [], 0
     async with start_edge(await marking(features.LATEST)) as edge:
         for number in range(60):

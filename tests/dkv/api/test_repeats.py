@@ -41,7 +41,7 @@ def request(*headers, stamp=None, is_write=True, forward=None, has_token=False):
         (FORWARDS, request(FORWARDED_BY, forward=True), False),
     ],
 )
-def test_is_forwardable_gives_the_expected_result_for_each_kind_of_request(forwarding, exchange, is_forwardable):
+def test_the_kind_of_request_determines_whether_a_follower_can_forward_it(forwarding, exchange, is_forwardable):
     assert forwarding.is_forwardable(exchange) is is_forwardable
 
 
@@ -74,7 +74,7 @@ def test_the_node_does_not_retry_for_a_caller_that_retries_by_itself(exchange, e
         (STAMP, LeadershipLost(""), 4.99, True, False),
     ],
 )
-def test_a_write_with_an_unknown_outcome_is_retried_only_with_its_original_stamp(
+def test_a_write_with_an_unknown_outcome_is_retried_only_if_it_can_be_deduplicated(
     stamp, error, age_s, expects_leader, is_repeated
 ):
     repeats = Repeats(FORWARDS, lambda floor: 9)
@@ -85,14 +85,14 @@ def test_a_write_with_an_unknown_outcome_is_retried_only_with_its_original_stamp
     assert repeats.is_in_doubt is (is_repeated and isinstance(error, LeadershipLost))
 
 
-def test_the_wait_for_a_leader_counts_from_the_first_failure():
+def test_the_time_limit_for_finding_a_leader_starts_at_the_first_failed_attempt():
     repeats = Repeats(FORWARDS, lambda floor: 9)
     for age_s, is_retried in [(20.0, True), (22.9, True), (23.1, False)]:
         attempt = repeats.next_attempt(request(), NoLeader(""), age_s=age_s, left_s=30.0, expects_leader=True)
         assert (attempt is not None) is is_retried
 
 
-def test_a_mark_is_renewed_only_while_no_attempt_has_an_unknown_outcome():
+def test_a_retry_too_old_to_deduplicate_is_resent_only_if_no_attempt_had_an_unknown_outcome():
     repeats, exchange = Repeats(FORWARDS, lambda floor: 9), request(stamp=STAMP)
 
     def after(error, left_s=1.0):
@@ -116,7 +116,7 @@ ENDS = {"refused": NoLeader(""), "old mark": MarkExpired(""), "unknown": Leaders
 
 
 @pytest.mark.parametrize("age_s", [0.0, 1.0, 4.0])
-def test_a_write_that_may_have_run_keeps_its_stamp_through_any_sequence_of_retries(age_s):
+def test_a_write_keeps_the_same_idempotency_id_once_any_attempt_has_an_unknown_outcome(age_s):
     for ends in itertools.product(ENDS, repeat=4):
         repeats = Repeats(FORWARDS, lambda floor: 9)
         stamp = STAMP

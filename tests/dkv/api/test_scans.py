@@ -46,7 +46,7 @@ async def test_keys_come_in_order_with_values_and_revisions(start_edge: Any) -> 
     assert everything.headers["X-DKV-Index"] == "11"
 
 
-async def test_scan_items_include_the_ttl_and_omit_values_with_the_keys_parameter(start_edge: Any) -> None:
+async def test_scan_items_include_the_ttl_and_a_keys_only_scan_omits_the_values(start_edge: Any) -> None:
     async with start_edge() as edge:
         await edge.ask("PUT", "/v1/kv/a?ttl=2.5s", "x")
         keys = await edge.ask("GET", "/v1/kv?keys")
@@ -62,7 +62,7 @@ async def test_a_scan_returns_binary_values_as_base64_labelled_as_bytes(start_ed
     assert found.body["items"] == [{"key": "a", "val": "/wA=", "revision": 11, "encoding": "base64", "type": "bytes"}]
 
 
-async def test_a_page_token_resumes_the_scan_and_carries_its_prefix(start_edge: Any) -> None:
+async def test_a_page_token_alone_is_enough_to_resume_a_prefix_scan(start_edge: Any) -> None:
     async with start_edge() as edge:
         await fill(edge, *(f"k{number}" for number in range(7)), "l")
         found = await pages(edge, "/v1/kv?prefix=k&limit=3")
@@ -76,7 +76,7 @@ async def test_a_page_token_resumes_the_scan_and_carries_its_prefix(start_edge: 
     assert len({page["token"] for page in found}) == 1, "a watch must begin where the first page was read"
 
 
-async def test_a_snapshot_scan_pages_through_one_state_and_gets_410_once_that_state_is_gone(start_edge: Any) -> None:
+async def test_all_pages_of_a_snapshot_scan_show_the_same_state_until_the_snapshot_is_dropped(start_edge: Any) -> None:
     async with start_edge() as edge:
         await fill(edge, "a", "b", "c", "d")
         first = (await edge.ask("GET", "/v1/kv?limit=2&snapshot")).body

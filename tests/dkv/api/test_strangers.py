@@ -119,7 +119,7 @@ async def test_an_unknown_transfer_coding_is_501_and_stores_nothing(start_edge: 
         assert not edge.store.writes
 
 
-async def test_a_declared_length_beyond_the_limit_is_refused_before_it_is_sent(start_edge: Any) -> None:
+async def test_a_request_with_an_oversized_content_length_gets_413_before_the_body_is_sent(start_edge: Any) -> None:
     async with start_edge(limits=Limits(drain_timeout_s=0.2)) as edge, raw(edge) as connection:
         await connection.say(b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 9000000000\r\n\r\n{")
         status, headers, body = await connection.reply()
@@ -158,7 +158,7 @@ async def test_a_body_with_invalid_chunk_framing_gets_400(start_edge: Any) -> No
 
 
 @pytest.mark.slow
-async def test_a_body_that_does_not_come_is_408(start_edge: Any) -> None:
+async def test_a_request_gets_408_if_the_body_does_not_arrive_in_time(start_edge: Any) -> None:
     async with start_edge(limits=Limits(body_timeout_s=0.05)) as edge, raw(edge) as connection:
         await connection.say(b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 50\r\n\r\n{")
         status, headers, body = await connection.reply()
@@ -262,7 +262,7 @@ SIZED = (b"Content-Length: 3",)
         (b"PUT /v1/kv/a", (b"Transfer-Encoding: gzip, chunked",), 501),
     ],
 )
-async def test_a_request_refusable_by_its_headers_is_refused_without_100_continue(
+async def test_a_request_that_is_refused_on_the_headers_alone_gets_no_100_continue(
     start_edge: Any, start: bytes, lines: tuple[bytes, ...], status: int
 ) -> None:
     """Who reads the body from a pipe has it only once: no 100 before a 307, or any other refusal."""

@@ -177,7 +177,7 @@ async def test_data_received_before_eof_is_delivered_before_the_eof(visit):
 
 
 @pytest.mark.slow
-async def test_a_full_batch_is_delivered_before_further_connections_are_read(visit):
+async def test_decrypted_data_is_delivered_as_soon_as_the_maximum_number_of_connections_was_read(visit):
     visitors = await visit(5)
     for _ in range(tls.READERS_MAX // 5):
         visitors += await visit(5)

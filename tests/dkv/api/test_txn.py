@@ -48,7 +48,7 @@ async def test_a_txn_runs_one_branch_and_returns_a_reply_for_each_of_its_command
         ({"key": "z", "val": "b", "op": "<"}, False),
     ],
 )
-async def test_a_txn_comparison_decides_between_success_and_txn_failed(start_edge, compare, holds):
+async def test_a_transaction_fails_with_txn_failed_if_a_comparison_does_not_hold(start_edge, compare, holds):
     async with start_edge() as edge:
         await edge.ask("PUT", "/v1/kv/a", "a")
         await edge.ask("PUT", "/v1/kv/a", "b")
@@ -61,7 +61,7 @@ async def test_a_txn_comparison_decides_between_success_and_txn_failed(start_edg
             assert (await edge.ask("GET", "/v1/kv/c")).status == 404
 
 
-async def test_a_retried_txn_takes_effect_once_and_marks_overwritten_values_as_lost(start_edge):
+async def test_a_retried_transaction_is_applied_only_once(start_edge):
     async with start_edge() as edge:
         await edge.ask("PUT", "/v1/kv/a", "1")
         await edge.ask("PUT", "/v1/kv/b", "2")
@@ -118,7 +118,7 @@ async def test_an_invalid_txn_is_refused_with_a_reason_and_writes_nothing(start_
         assert not edge.store.writes
 
 
-async def test_a_txn_with_replies_false_may_be_as_long_as_a_batch_and_takes_effect_once(start_edge):
+async def test_a_transaction_without_replies_accepts_as_many_commands_as_a_batch(start_edge):
     path, sets = "/v1/txn?replies=false", [put(f"k{n}") for n in range(BATCH_COMMANDS_MAX + 1)]
     compares = [{"key": "a", "revision": 0}] * (TXN_OPERATIONS_MAX + 1)
     async with start_edge() as edge:

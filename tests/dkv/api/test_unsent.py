@@ -87,9 +87,7 @@ async def test_slow_readers_of_the_same_change_share_one_copy_of_its_value(
         await eventually(lambda: not edge.server.replies_bytes())
 
 
-async def test_large_replies_differing_only_in_the_middle_arrive_intact_despite_connection_close(
-    start_edge, inside, pki
-):
+async def test_two_large_replies_that_differ_only_in_the_middle_both_arrive_intact(start_edge, inside, pki):
     values = {key: f"{'x' * 450_000}{key}{'x' * 450_000}" for key in "ab"}
     watched = Watched(inside)
     async with start_edge(watched, certificates=pki.of("n1")) as edge, connected(edge, pki.trusting(), 2) as readers:
@@ -101,7 +99,7 @@ async def test_large_replies_differing_only_in_the_middle_arrive_intact_despite_
             assert (await read_until(reader, b"the end")).partition(b"\r\n\r\n")[2] == value.encode()
 
 
-async def test_a_watch_ended_by_a_drain_receives_its_pending_large_event_first(start_edge, inside, pki):
+async def test_a_draining_node_finishes_sending_a_large_event_before_it_ends_the_watch(start_edge, inside, pki):
     watched = Watched(inside)
     async with start_edge(watched, certificates=pki.of("n1")) as edge, connected(edge, pki.trusting(), 1) as [reader]:
         reader.sendall(request("GET", "/v1/watch", version="1.0"))

@@ -109,7 +109,7 @@ async def begin_upload(edge, stack, data):
 
 @pytest.mark.parametrize(("headers", "deadline"), [((), 1070), (("X-DKV-Timeout: 50",), 1050)], ids=["usual", "own"])
 @pytest.mark.parametrize("target", ["/", "/v1/txn"])
-async def test_the_default_timeout_starts_after_the_upload_but_an_explicit_one_does_not(
+async def test_the_upload_time_counts_against_an_explicit_timeout_but_not_against_the_default_timeout(
     start_edge, target, headers, deadline
 ):
     sets = [command("set", "k", LARGE * 2)]
@@ -129,7 +129,7 @@ async def test_the_default_timeout_starts_after_the_upload_but_an_explicit_one_d
 
 
 @pytest.mark.slow
-async def test_an_upload_that_makes_progress_outlasts_the_timeout_for_bodies(start_edge):
+async def test_a_slow_upload_does_not_time_out_while_data_keeps_arriving(start_edge):
     data = request("PUT", "/v1/kv/k?raw", b"x" * 1_000_000)
     async with start_edge(limits=Limits(body_timeout_s=2)) as edge:
         with ExitStack() as stack:
@@ -155,7 +155,7 @@ async def test_thirty_slow_uploads_do_not_block_a_fast_upload_and_all_succeed(st
         assert edge.server.bodies_bytes() == 0
 
 
-async def test_an_upload_that_is_refused_unread_keeps_its_connection(start_edge):
+async def test_a_connection_stays_usable_after_an_upload_is_refused_before_the_body_is_read(start_edge):
     data = request("PUT", "/v1/kv/k?raw", request("DELETE", "/v1/kv/k") * 10_000)
     async with start_edge(limits=Limits(in_flight_body_bytes_max=100_000)) as edge:
         with ExitStack() as stack:

@@ -50,7 +50,7 @@ async def write(watched, *commands):
         (True, "revision={}", [DELETE], None),
     ],
 )
-async def test_a_wait_returns_the_awaited_state_even_if_the_key_is_in_it_only_briefly(
+async def test_a_wait_for_a_key_returns_even_if_the_condition_holds_only_briefly(
     start_edge, watched, exists, query, commands, value
 ):
     [before] = await write(watched, Command(Op.SET, "r/k" if exists else "other", "old"))
@@ -65,7 +65,9 @@ async def test_a_wait_returns_the_awaited_state_even_if_the_key_is_in_it_only_br
         assert not edge.server._waits._groups
 
 
-async def test_satisfied_timed_out_and_invalid_waits_are_answered_without_a_key_change(start_edge, watched):
+async def test_a_wait_is_answered_without_a_key_change_if_it_is_already_satisfied_expired_or_invalid(
+    start_edge, watched
+):
     await watched.set("k")
     codes = {"": None, "forward=1": None, "revision=0": None, "until=gone&timeout=0": "WAIT_TIMEOUT"}
     codes["until=gone&timeout=20ms"] = "WAIT_TIMEOUT"
@@ -74,7 +76,7 @@ async def test_satisfied_timed_out_and_invalid_waits_are_answered_without_a_key_
         assert {query: (await edge.ask("GET", f"/v1/wait/k?{query}")).body.get("code") for query in codes} == codes
 
 
-async def test_waits_are_limited_and_end_when_the_node_stops(start_edge, watched, monkeypatch):
+async def test_the_number_of_concurrent_waits_for_keys_is_limited(start_edge, watched, monkeypatch):
     monkeypatch.setattr(routes, "WAITS_MAX", 1)
     async with start_edge(watched) as edge:
         task = await waiting(edge)
@@ -115,7 +117,7 @@ async def test_a_key_watch_sees_only_that_key_while_a_prefix_watch_sees_longer_k
         assert (await edge.ask("GET", "/v1/watch?key=a&prefix=a")).status == 400
 
 
-async def test_waits_that_end_together_are_answered_in_slices(start_edge, watched):
+async def test_only_a_few_finished_waits_are_answered_per_event_loop_iteration(start_edge, watched):
     async with start_edge(watched) as edge:
         with ExitStack() as stack:
             callers = [await asyncio.open_connection("127.0.0.1", edge.port) for _ in range(3 * SLICE)]

@@ -93,7 +93,7 @@ async def test_a_watch_with_an_unusable_resume_token_is_refused_or_redirected(
 
 
 @pytest.mark.asyncio
-async def test_a_watch_with_a_token_ahead_of_the_node_starts_once_the_node_catches_up(
+async def test_a_watch_that_resumes_from_a_future_position_starts_once_the_node_catches_up(
     start_edge: StartEdge, watched: Watched
 ) -> None:
     async with start_edge(watched, watched.operations) as edge:
@@ -123,7 +123,7 @@ async def test_a_head_request_to_watch_returns_headers_without_starting_a_stream
 
 
 @pytest.mark.asyncio
-async def test_watchers_over_their_own_limit_get_429_while_other_requests_are_served(
+async def test_watches_beyond_the_watcher_limit_get_429_while_other_requests_are_served(
     start_edge: StartEdge, watched: Watched
 ) -> None:
     limits = Limits(watchers_max=2, connections_max=3, drain_timeout_s=0.2)
@@ -139,7 +139,7 @@ async def test_watchers_over_their_own_limit_get_429_while_other_requests_are_se
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-async def test_a_watcher_that_does_not_read_buffers_little_and_gets_410_when_it_resumes(
+async def test_a_watcher_that_stops_reading_uses_little_memory_and_gets_410_on_resuming(
     start_edge: StartEdge, watched: Watched, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(history_module, "HISTORY_BYTES_MAX", 2_000_000)
@@ -171,7 +171,9 @@ async def test_a_watcher_that_does_not_read_buffers_little_and_gets_410_when_it_
 
 
 @pytest.mark.asyncio
-async def test_a_draining_node_ends_all_watches_with_shutting_down(start_edge: StartEdge, watched: Watched) -> None:
+async def test_a_draining_node_ends_all_watches_with_a_shutting_down_error(
+    start_edge: StartEdge, watched: Watched
+) -> None:
     async with start_edge(watched, watched.operations) as edge, listening(edge) as one, listening(edge) as two:
         edge.server.drain()
         for listener in (one, two):
@@ -182,7 +184,7 @@ async def test_a_draining_node_ends_all_watches_with_shutting_down(start_edge: S
 
 
 @pytest.mark.asyncio
-async def test_a_node_that_stops_without_draining_still_sends_shutting_down_to_all_watchers(
+async def test_a_node_that_stops_without_draining_still_notifies_all_watchers_of_the_shutdown(
     start_edge: StartEdge, watched: Watched
 ) -> None:
     async with start_edge(watched, watched.operations) as edge, AsyncExitStack() as stack:
@@ -219,7 +221,7 @@ async def test_a_node_whose_reads_hang_ends_its_watches_and_accepts_no_new_ones(
 
 
 @pytest.mark.asyncio
-async def test_an_event_source_gets_temporary_errors_in_a_stream_and_final_ones_as_a_status(
+async def test_a_browser_eventsource_gets_temporary_errors_as_events_instead_of_http_statuses(
     start_edge: StartEdge, watched: Watched
 ) -> None:
     async def put_off(query: str = "", **headers: str) -> str:
@@ -279,7 +281,7 @@ async def forget(watched: Watched, monkeypatch: pytest.MonkeyPatch) -> list[byte
     [({"Origin": PAGE}, OnFollower.REDIRECT), ({"Accept": EVENTS}, OnFollower.REDIRECT), ({}, OnFollower.FORWARD)],
     ids=["page", "event source", "forward"],
 )
-async def test_old_changes_are_relayed_from_another_node_for_a_watcher_that_cannot_redirect(
+async def test_a_node_fetches_old_changes_from_a_peer_for_a_watcher_that_cannot_follow_redirects(
     start_edge: StartEdge,
     watched: Watched,
     monkeypatch: pytest.MonkeyPatch,
@@ -305,7 +307,7 @@ async def test_old_changes_are_relayed_from_another_node_for_a_watcher_that_cann
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("status", [200, 503])
-async def test_a_broken_watch_relay_ends_with_not_ready_after_a_complete_event(
+async def test_a_relayed_watch_ends_with_a_not_ready_error_if_the_source_node_fails(
     start_edge: StartEdge, watched: Watched, monkeypatch: pytest.MonkeyPatch, status: int
 ) -> None:
     blocks = await forget(watched, monkeypatch)
@@ -323,7 +325,7 @@ async def test_a_broken_watch_relay_ends_with_not_ready_after_a_complete_event(
 @pytest.mark.parametrize(
     ("is_asked", "is_marked", "keys"), [(True, True, ["k0"]), (True, False, []), (False, False, ["k0"])]
 )
-async def test_a_relay_promises_the_ends_of_batches_if_asked_and_then_refuses_an_older_source(
+async def test_a_watch_that_needs_batch_boundaries_is_not_relayed_from_a_node_that_omits_them(
     start_edge: StartEdge,
     watched: Watched,
     monkeypatch: pytest.MonkeyPatch,
@@ -365,7 +367,7 @@ async def test_common_http_libraries_receive_each_watch_event_immediately_and_co
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("before", ["", "/livez"], ids=["lane", "aiohttp"])
-async def test_pings_go_only_to_watchers_that_request_them_up_to_the_limit(
+async def test_only_a_limited_number_of_watchers_get_pings_and_only_on_request(
     start_edge: StartEdge, watched: Watched, before: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(pings_module, "PINGED_MAX", 1)
@@ -381,7 +383,7 @@ async def test_pings_go_only_to_watchers_that_request_them_up_to_the_limit(
 
 
 @pytest.mark.asyncio
-async def test_pings_say_that_the_leader_is_lost_until_it_is_back(
+async def test_watch_pings_report_a_missing_leader_until_the_node_has_a_leader_again(
     start_edge: StartEdge, watched: Watched, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(contact_module, "PROBE_BEATS", 3)

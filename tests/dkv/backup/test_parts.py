@@ -39,7 +39,7 @@ def ask(machine):
     return lambda request: handlers[type(request)](request, 0.0)
 
 
-async def test_a_sharded_group_can_be_pinned_for_backup_only_while_its_hold_is_active(ask, machine):
+async def test_a_shard_can_be_captured_for_a_backup_only_while_the_backup_blocks_writes_to_it(ask, machine):
     apply(machine, entries.command_of(entries.Begin()))
     for hold in (None, TXN):
         with pytest.raises(SlotMoved):
@@ -51,7 +51,7 @@ async def test_a_sharded_group_can_be_pinned_for_backup_only_while_its_hold_is_a
         await ask(PinExcerpt(1, OTHER, TXN))
 
 
-async def test_a_repeated_backup_fetch_returns_the_same_data_and_an_outdated_one_is_refused(ask):
+async def test_fetching_the_same_backup_chunk_twice_returns_the_same_data(ask):
     await ask(PinExcerpt(1, BACKUP, None))
     first, again = await asyncio.gather(*(ask(FetchExcerpt(1, BACKUP, 0)) for _ in range(2)))
     second = await ask(FetchExcerpt(1, BACKUP, len(first)))
@@ -62,7 +62,9 @@ async def test_a_repeated_backup_fetch_returns_the_same_data_and_an_outdated_one
 
 
 @pytest.mark.parametrize("is_needed", [False, True], ids=["released", "its lease ends"])
-async def test_an_expired_or_released_backup_pin_frees_its_slot_for_another_backup(ask, is_needed, monkeypatch):
+async def test_a_new_backup_can_start_once_the_previous_backup_has_expired_or_been_released(
+    ask, is_needed, monkeypatch
+):
     monkeypatch.setattr(parts, "PINS_MAX", 1)
     await ask(PinExcerpt(1, BACKUP, None))
     with pytest.raises(Busy, match="already"):

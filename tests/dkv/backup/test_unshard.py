@@ -67,7 +67,7 @@ def values(machine, *keys):
     return "".join("-" if (row := machine.get(key)) is None else row.value for key in keys)
 
 
-def test_merging_groups_copied_during_a_move_keeps_the_newest_slot_or_reports_a_gap(groups):
+def test_merging_shards_copied_during_a_move_keeps_the_newest_copy_of_the_moved_keys(groups):
     home, other = groups
     # A row for each moment of home, a column for each of the other group. "!" marks a slot that nobody has whole.
     wanted = [
@@ -89,7 +89,7 @@ def test_merging_groups_copied_during_a_move_keeps_the_newest_slot_or_reports_a_
         assert values(machine, "stays") == "x"
 
 
-def test_a_merge_uses_an_older_replica_only_for_slots_that_the_newer_one_lacks(groups):
+def test_merging_shards_takes_from_an_older_replica_only_the_keys_that_the_newer_no_longer_owns(groups):
     home, _ = groups
     home.do(put("stays", "y"))
     assert values(merged(home.at(), home.at(3)), "stays", "{m}a") == "y2"
@@ -109,7 +109,7 @@ def test_a_merge_preserves_ttls_revisions_idempotency_ids_locks_and_deletions(gr
     assert machine.get("{m}a") == row
 
 
-def test_a_merge_with_too_many_ids_keeps_the_newest_by_each_groups_own_clock(groups, monkeypatch):
+def test_merging_shards_keeps_the_newest_idempotency_ids_if_there_are_too_many(groups, monkeypatch):
     home, other = groups
     home.time_ms += 100
     home.do(put("stays", "y", id="youngest"))
@@ -120,7 +120,7 @@ def test_a_merge_with_too_many_ids_keeps_the_newest_by_each_groups_own_clock(gro
     assert [machine.has_answered(put("any", "", id=id)) for id in ("early", "late", "youngest")] == [False, True, True]
 
 
-def test_a_merged_state_refuses_retries_of_dropped_ids_with_mark_expired(groups, monkeypatch):
+def test_a_retry_is_refused_if_merging_the_shards_dropped_the_idempotency_id(groups, monkeypatch):
     home, other = groups
     monkeypatch.setattr(idempotency, "IDS_MAX", 2)
     for mark in (100, 200):

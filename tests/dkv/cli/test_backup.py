@@ -89,12 +89,12 @@ def test_a_backup_to_an_unusable_path_or_full_disk_fails_and_leaves_no_file(serv
     assert os.listdir(tmp_path) == ["pipe"]
 
 
-def test_backup_sources_are_ordered_followers_first_and_given_addresses_before_others():
+def test_a_backup_prefers_followers_to_the_leader_as_the_source():
     members = [{"rest": name, "leader": name == "a", "reachable": name != "d"} for name in "abcd"]
     assert candidates(["proxy", "a", "c"], {"members": members}) == ["c", "b", "a", "proxy"]
 
 
-def test_a_backup_to_stdout_prints_only_the_data_and_fails_over_before_the_first_byte(serve):
+def test_a_backup_to_stdout_tries_the_next_node_if_nothing_has_been_printed_yet(serve):
     nodes = f"{serve(200, BACKUP[:-1])},{serve(200, BACKUP)}"
     assert dkv("backup", "-", "--direct", "-n", nodes).stdout_bytes == BACKUP
     done = dkv("backup", "-", "--direct", "-n", serve(200, BACKUP), "-o", "json")
@@ -103,7 +103,7 @@ def test_a_backup_to_stdout_prints_only_the_data_and_fails_over_before_the_first
 
 
 @pytest.mark.parametrize("bad", [BACKUP[:-1], BACKUP[:999] + b"rot" + BACKUP[1002:], BACKUP + b"x"], ids=len)
-def test_a_backup_to_stdout_that_fails_midway_leaves_output_that_check_rejects(serve, monkeypatch, bad):
+def test_the_output_of_an_interrupted_backup_to_stdout_fails_the_backup_check(serve, monkeypatch, bad):
     monkeypatch.setattr(download, "CHUNK_BYTES", 100)
     failed = dkv("backup", "-", "--direct", "-n", f"{serve(200, bad)},{serve(200, BACKUP)}", code=4)
     assert (failed.stdout_bytes, "discard it" in failed.stderr) == (bad[:-100], True)

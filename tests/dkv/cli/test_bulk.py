@@ -112,7 +112,7 @@ def test_import_honours_the_type_field_of_a_line(node: Any) -> None:
     assert (refused.exit_code, len(node.seen)) == (1, 1)
 
 
-def test_import_with_keep_does_not_overwrite_existing_keys(node: Any) -> None:
+def test_import_with_the_keep_option_does_not_overwrite_existing_keys(node: Any) -> None:
     done = {"val": "v", "revision": 7, "found": False}
     mismatch = {"error": "It is there.", "code": "CAS_MISMATCH", "outcome": "not_applied", "revision": 3}
     node.script = [refusal(node, 409, "CAS_MISMATCH", "unknown", failed=0, replies=[mismatch, done])]
@@ -295,7 +295,7 @@ def test_the_advised_conversion_of_indented_json_works(node: Any) -> None:
     assert imported(node, lines)[1] == [("a", "v"), ("b", "v")]
 
 
-def test_a_value_containing_a_foreign_export_is_not_mistaken_for_that_format(node: Any) -> None:
+def test_import_does_not_mistake_a_value_containing_etcd_or_consul_json_for_their_export_format(node: Any) -> None:
     result, _ = imported(node, line("a", val=json.dumps([ETCD, CONSUL]), ttl=-1).encode())
     assert "Line 1 is not a valid line of an export" in result.stderr
 

@@ -27,7 +27,7 @@ def test_status_prefers_a_nodes_self_reported_version_over_gossip() -> None:
         pytest.param({"config": {"cluster_size": 3}}, {}, False, id="left to the autopilot"),
     ],
 )
-def test_status_suggests_dkv_remove_for_a_failed_voter_only_when_appropriate(status, member, is_advised) -> None:
+def test_status_suggests_removing_a_dead_voter_unless_the_autopilot_will_remove_it(status, member, is_advised) -> None:
     dead = {"id": "n3", "voter": True, "reachable": False, "gossip": {"status": "failed"}}
     lines = removal_advice({"leader": {"id": "n1"}, "config": {}} | status, {"members": [dead | member]})
     assert [line.rpartition(": ")[2] for line in lines] == ["dkv remove n3"] * is_advised

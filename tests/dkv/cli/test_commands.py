@@ -220,7 +220,7 @@ def test_table_columns_are_aligned(node: Any) -> None:
     assert "\x1b" not in result.stdout
 
 
-def test_nodes_shows_what_gossip_says_beside_the_members(node: Any) -> None:
+def test_the_nodes_command_shows_the_gossip_status_of_each_member(node: Any) -> None:
     seen = {"status": "alive", "since_s": 3.0, "address": "127.0.0.1:40001"}
     members = [{"id": "n1", "voter": True, "gossip": seen}, {"id": "n2", "voter": True, "gossip": None}]
     others = [{"name": "a1", "address": "127.0.0.1:7946", "status": "failed", "tags": {}}]
@@ -236,7 +236,7 @@ def test_nodes_shows_what_gossip_says_beside_the_members(node: Any) -> None:
     assert document["members"][0]["gossip"] == seen
 
 
-def test_status_counts_the_members_of_gossip(node: Any) -> None:
+def test_the_status_command_shows_how_many_gossip_members_are_alive_or_failed(node: Any) -> None:
     script(node, id="n1", gossip={"members": {"alive": 4, "leaving": 0, "left": 0, "failed": 1}})
     lines = run("status", "-n", node.address, "--no-color").stdout.splitlines()
     assert lines[0].split() == ["node", "id", "gossip"]
@@ -251,7 +251,7 @@ def test_the_leader_command_prints_the_leaders_id_and_address(node: Any) -> None
 
 
 @pytest.mark.parametrize("command", [*key_commands(), *cluster_commands()], ids=lambda command: str(command.name))
-def test_each_commands_help_has_an_example_the_nodes_variable_and_exit_codes(command: click.Command) -> None:
+def test_the_help_of_every_command_includes_an_example_and_the_exit_codes(command: click.Command) -> None:
     result = run(str(command.name), "--help")
     assert result.exit_code == 0
     assert "Example" in result.stdout
@@ -337,7 +337,7 @@ def test_a_closed_or_unreadable_standard_stream_gives_an_error_message_and_exit_
 
 @pytest.mark.slow
 @pytest.mark.real_starts
-def test_ctrl_c_during_a_write_exits_with_3_and_says_it_may_have_taken_effect(node: Any) -> None:
+def test_ctrl_c_during_a_write_exits_with_3_and_warns_that_the_outcome_is_unknown(node: Any) -> None:
     node.script = [type(node.script[0])(silent=True)]
     command = [sys.executable, "-m", "dkv", "set", "k", "v", "--timeout", "60", "-n", node.address]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
@@ -396,7 +396,7 @@ def test_control_characters_in_a_value_are_escaped_on_a_terminal(node: Any) -> N
 
 
 @pytest.mark.slow
-def test_a_table_on_a_narrow_screen_keeps_addresses_whole_and_lines_up(node: Any) -> None:
+def test_a_table_on_a_narrow_screen_stays_aligned_and_does_not_truncate_addresses(node: Any) -> None:
     names = ("n1", "日本", "e\u0301te\u0301", "\x1b[2J")
     members = [
         {
@@ -424,7 +424,7 @@ def test_a_table_on_a_narrow_screen_keeps_addresses_whole_and_lines_up(node: Any
     ("room", "shown", "gap"),
     [(60, "node id pid keys new", 3), (56, "node id pid keys new", 2), (49, "node id keys new", 3), (30, "node id", 3)],
 )
-def test_fit_chooses_the_table_columns_and_gap_for_the_available_width(room: int, shown: str, gap: int) -> None:
+def test_table_columns_and_spacing_are_chosen_to_fit_the_screen_width(room: int, shown: str, gap: int) -> None:
     widths = {"node": 20, "id": 2, "pid": 7, "keys": 4, "new": 14}
     assert fit(widths, room) == (shown.split(), gap)
     assert fit({"node": 100, "rest": 100}, room) == (["node", "rest"], 1), "whole, though it runs over"
@@ -436,7 +436,7 @@ def test_control_characters_in_a_nodes_error_message_are_escaped(node: Any) -> N
     assert result.stderr.startswith(r"dkv: No \x1b]0;title\x07\u202e.\nreally (node ")
 
 
-def test_visible_escapes_control_characters_and_keeps_printable_unicode() -> None:
+def test_text_for_display_has_control_characters_escaped_and_printable_unicode_unchanged() -> None:
     assert visible("é 日本 👨‍👩‍👧 نمی‌خواهم\t\x7f\u2066\ufeff") == "é 日本 👨‍👩‍👧 نمی‌خواهم" + r"\t\x7f\u2066\ufeff"
 
 

@@ -68,7 +68,7 @@ def run(cluster, keys, *, keep=False, first=1):
 
 @pytest.mark.parametrize("keep", [False, True])
 @pytest.mark.parametrize("seed", range(4))
-def test_a_key_on_several_lines_ends_with_the_right_value_after_a_resumed_import(seed, keep):
+def test_a_resumed_import_of_duplicate_keys_gives_the_same_result_as_an_uninterrupted_import(seed, keep):
     keys = random.Random(seed).choices("abcdefghijklmnopqrst", k=60)
     lines = [(key, str(number)) for number, key in enumerate(keys, 1)]
     wanted = dict(reversed(lines) if keep else lines)
@@ -122,7 +122,7 @@ def test_a_batch_with_an_unknown_outcome_is_not_resent_under_another_id():
     assert cluster.paths == ["/", TXN]
 
 
-def test_the_hedge_delay_of_a_batch_follows_the_duration_of_the_previous_batch(monkeypatch):
+def test_the_delay_before_resending_a_batch_adapts_to_the_duration_of_the_previous_batch(monkeypatch):
     monkeypatch.setattr(importer, "time", SimpleNamespace(monotonic=lambda: clock.now))
     clock = SimpleNamespace(now=0.0)
     durations_s = iter([0.1, 4.0, 0.1])
@@ -155,7 +155,7 @@ def test_a_file_that_fits_into_one_batch_is_imported_in_one_transaction(monkeypa
     assert (cluster.sizes == [1, lines]) == is_atomic  # The probe for the leader comes first.
 
 
-def test_a_large_single_batch_file_is_sent_as_a_transaction_after_a_leader_probe():
+def test_import_finds_the_leader_before_sending_a_large_file_as_one_transaction():
     cluster = Cluster(0)
     lines = "".join(json.dumps({"key": key, "val": "v" * 20_000}) + "\n" for key in "ab")
     list(Importer(cluster, keep=False, first=1).run(io.BytesIO(f"{lines}\n".encode())))

@@ -50,12 +50,12 @@ def test_the_cli_uses_the_addresses_and_credentials_in_the_local_run_directory(r
     assert (reached(), reached(DKV_RUN_DIR=str(run_dir.path))) == (DEFAULT, found)
 
 
-def test_the_cluster_is_found_after_n1_has_left(run_dir):
+def test_the_cli_finds_the_local_cluster_after_the_first_node_has_left(run_dir):
     run_dir.save(roster.without_node(run_dir.load(), "n1"))
     assert reached() == (OWN[1:], run_dir.root_token.read_text().strip(), str(run_dir.authority))
 
 
-def test_explicit_nodes_get_no_local_credentials_and_explicit_credentials_take_priority(run_dir, tmp_path):
+def test_the_local_clusters_credentials_are_not_used_if_nodes_or_credentials_are_specified(run_dir, tmp_path):
     assert reached("-n", commands.DEFAULT_NODES) == DEFAULT
     assert reached(DKV_NODES="127.0.0.1:1") == (["127.0.0.1:1"], None, None)
     (tmp_path / "mine").write_text("my-own-token-0123456789-0123456789-01234")
@@ -80,7 +80,7 @@ def test_an_unsuitable_run_directory_is_ignored_in_favour_of_the_defaults(run_di
     assert reached() == DEFAULT
 
 
-def test_the_unreachable_error_suggests_dkv_nodes_for_a_local_cluster_on_other_ports(run_dir):
+def test_a_connection_error_suggests_setting_dkv_nodes_if_the_local_cluster_uses_other_ports(run_dir):
     def fail(options):
         raise Unreachable("No node answered.")
 
@@ -89,7 +89,7 @@ def test_the_unreachable_error_suggests_dkv_nodes_for_a_local_cluster_on_other_p
     assert "`export DKV_NODES=127.0.0.1:30101,127.0.0.1:30102`" in CliRunner().invoke(command).stderr
 
 
-def test_status_suggests_dkv_nodes_for_a_local_cluster_on_other_ports(run_dir, monkeypatch):
+def test_status_suggests_setting_dkv_nodes_if_the_local_cluster_uses_other_ports(run_dir, monkeypatch):
     def fail(*_):
         raise Unreachable("No node answered.")
 

@@ -14,7 +14,7 @@ PATIENCE_S = 20
 
 
 @pytest.mark.parametrize("lines_before", range(6))
-def test_a_signal_at_any_line_after_the_token_is_printed_ends_the_command(lines_before):
+def test_dkv_lock_exits_on_a_signal_at_any_point_after_printing_the_token(lines_before):
     """Python runs a signal's handler in the interrupted thread, which may hold a lock that the handler needs."""
     run = Run((), 10)
     lines = count()

@@ -47,7 +47,7 @@ def test_each_error_class_maps_to_its_exit_code() -> None:
 
 
 @pytest.mark.parametrize("arguments", ANSWERING + OTHERS, ids=" ".join)
-def test_no_leader_exits_as_an_outage_and_forbidden_exits_as_a_refusal(node: Any, arguments: list[str]) -> None:
+def test_the_exit_code_is_4_for_a_missing_leader_and_1_for_a_forbidden_request(node: Any, arguments: list[str]) -> None:
     assert code_of(node, arguments, refusal(503, "NO_LEADER")) == 4
     assert code_of(node, arguments, refusal(507, "NO_SPACE")) == (4 if arguments in ANSWERING else 1)
     assert code_of(node, arguments, refusal(403, "FORBIDDEN")) == 1
@@ -60,5 +60,5 @@ def test_lock_exits_with_4_in_an_outage_and_with_1_if_the_lock_is_held(node: Any
     assert code_of(node, arguments, refusal(409, "LOCKED")) == 1
 
 
-def test_a_502_from_a_proxy_exits_as_an_outage(node: Any) -> None:
+def test_a_502_from_a_proxy_gives_the_exit_code_for_an_outage(node: Any) -> None:
     assert code_of(node, ["get", "k", "--timeout", "0.3"], Answer(502, b"<html>Bad Gateway</html>")) == 4

@@ -21,7 +21,7 @@ def run(words, node):
 
 @pytest.mark.parametrize("ours", ["nightly", "--ttl 5 nightly --no-color", "nightly --label -- --wait=1"])
 @pytest.mark.parametrize("theirs", ["./dump -h db1", "helm upgrade --wait --atomic", "git log -- file", "ls --help"])
-def test_lock_refuses_a_command_with_options_and_suggests_the_form_with_two_dashes(node, ours, theirs):
+def test_dkv_lock_requires_a_double_dash_before_a_command_that_has_options(node, ours, theirs):
     result = run(f"lock {ours} {theirs}", node)
     assert (result.exit_code, node.seen) == (2, [])
     assert result.stderr.endswith(f"dkv lock {ours} -- {theirs}\n")
@@ -36,7 +36,7 @@ def test_lock_refuses_a_command_with_options_and_suggests_the_form_with_two_dash
         ("./job -n db:1 -- --ttl 5", "-n db:1 -- ./job -- --ttl 5"),
     ],
 )
-def test_the_command_line_suggested_by_lock_keeps_its_own_options_before_the_two_dashes(node, typed, advised):
+def test_the_corrected_command_suggested_by_dkv_lock_puts_lock_options_before_the_double_dash(node, typed, advised):
     result = run(f"lock a {typed}", node)
     assert (result.exit_code, node.seen) == (2, [])
     assert result.stderr.endswith(f"dkv lock a {advised}\n")
@@ -77,6 +77,6 @@ def test_an_unambiguous_help_flag_prints_the_usage(node, words):
     assert (result.exit_code, result.stdout[:6]) == (0, "Usage:")
 
 
-def test_set_stores_a_flag_after_two_dashes(node):
+def test_set_stores_a_value_that_looks_like_an_option_if_it_follows_a_double_dash(node):
     assert run("set flag -- -h", node).exit_code == 0
     assert node.seen[0].command["val"] == "-h"

@@ -65,7 +65,7 @@ def test_a_killed_restore_never_leaves_a_directory_that_starts_with_partial_data
     assert outcomes == {(), "refuses", look(tmp_path / "n1")}
 
 
-def test_recover_warns_about_data_loss_and_changes_nothing_without_yes(survivor):
+def test_recover_warns_about_data_loss_and_changes_nothing_unless_confirmed(survivor):
     before = contents(survivor)
     told = dkv("recover", "--data-dir", survivor, "--dry-run").stdout
     assert "are lost" in told
@@ -121,14 +121,14 @@ def test_restore_accepts_a_fresh_volume_and_refuses_a_directory_with_data(surviv
     assert "newer dkv" in dkv("restore", NEWEST, "--data-dir", tmp_path / "a", code=1).stderr
 
 
-def test_the_first_revision_after_a_restore_exceeds_the_backups_for_any_clock_value():
+def test_revisions_after_a_restore_are_higher_than_those_in_the_backup_whatever_the_clock_says():
     revisions = [first_revision(7, age_ms, 0) for age_ms in (-86_400_000, 1000, 10**15)]
     assert 7 + REVISION_GAP == revisions[0] < revisions[1] < revisions[2]
     with pytest.raises(StartupError, match="too high"):
         first_revision(FIRST_REVISION_MAX, 0, 0)
 
 
-def test_a_restored_state_continues_prefix_deletions_ttls_and_lock_tokens():
+def test_prefix_deletions_ttls_and_lock_tokens_keep_working_after_a_restore():
     machine = KeyValue()
     batches = (
         [Command(Op.SET, features.KEY, "2"), Command(Op.SET, "\0member/n1", "x")],
@@ -149,7 +149,7 @@ def test_a_restored_state_continues_prefix_deletions_ttls_and_lock_tokens():
 
 
 @pytest.mark.parametrize("first", ["0123456789abcdef", "01a2aa4dd14338ebbea7"])
-def test_only_a_recovered_cluster_id_replaces_others_and_only_its_own_ancestors(first):
+def test_a_recovered_cluster_replaces_only_the_clusters_that_it_was_recovered_from(first):
     line = [first]
     for _ in range(identities.REPLACED_MAX):
         line.append(identities.recovering("n1", line[-1], 1).cluster)
@@ -174,7 +174,7 @@ def test_only_a_recovered_cluster_id_replaces_others_and_only_its_own_ancestors(
         ("abc", {"b": Sign.OTHER_CLUSTER}, "another cluster"),
     ],
 )
-def test_a_recovery_that_looks_like_a_mistake_gets_the_matching_objection(voters, signs, said):
+def test_recover_objects_if_a_majority_or_another_cluster_is_still_running(voters, signs, said):
     assert objection("a", [tuple(group) for group in voters.split()], signs).split()[:2] == said.split()
 
 

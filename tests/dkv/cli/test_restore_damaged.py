@@ -116,7 +116,7 @@ def restored(*sources, lacking=""):
 
 
 @pytest.mark.parametrize("file_format", [1, FORMAT_MAX, 4, 5, segments.FORMAT])
-def test_log_damage_covered_by_the_checkpoint_is_restored_without_the_partial_flag(file_format, tmp_path):
+def test_restore_succeeds_if_the_damaged_log_entries_are_already_in_the_checkpoint(file_format, tmp_path):
     directory = make(tmp_path / "n1", file_format)
     empty_wal(directory)
     (directory / "lock").unlink(missing_ok=True)
@@ -151,7 +151,7 @@ def test_a_partial_restore_stops_before_a_log_gap_and_starts_revisions_above_the
     assert state_of(directory) == last
 
 
-def test_the_journal_reveals_missing_entries_even_if_every_manifest_is_damaged(tmp_path):
+def test_restore_reports_missing_entries_even_if_the_header_of_every_log_segment_is_damaged(tmp_path):
     directory = make(tmp_path / "n1", 5)
     for path in directory.glob("segment-*"):
         change(path, with_bit_flipped, 10, 0)
@@ -167,7 +167,7 @@ def test_if_the_log_end_is_unknown_the_revision_gap_uses_the_age_of_the_oldest_f
     assert told["revision"] >= IN_SEGMENTS + REVISION_GAP + 86_400_000
 
 
-def test_the_index_in_a_damaged_checkpoints_file_name_raises_the_restored_revision(tmp_path):
+def test_restore_starts_revisions_above_the_log_index_of_a_damaged_checkpoint(tmp_path):
     directory = make(tmp_path / "n1")
     (directory / f"checkpoint-1-{5 * REVISION_GAP}").write_bytes(b"cut")
     assert restored(directory)["revision"] >= 6 * REVISION_GAP
@@ -224,7 +224,7 @@ def test_restore_refuses_a_directory_whose_log_was_replaced_by_another_clusters(
     assert said in dkv("restore", directory, "--data-dir", tmp_path / "none", "--partial", code=1).stderr
 
 
-def test_recovery_discards_the_files_of_a_closed_replica(tmp_path):
+def test_recovery_discards_the_files_of_a_replica_that_was_shut_down_because_of_damage(tmp_path):
     directory = make(tmp_path / "n1")
     with closing(Storage(directory)) as storage:
         storage.found_group(2, VOTERS[:1])  # As a start has emptied it, when its log was damaged.
@@ -255,7 +255,7 @@ def test_several_damaged_directories_fill_each_others_log_gaps(tmp_path):
     assert state_of(second) == LAST
 
 
-def test_a_lost_log_end_is_reported_unless_a_majority_of_the_logs_are_complete(tmp_path):
+def test_restore_warns_of_possibly_missing_entries_unless_a_majority_of_the_logs_are_complete(tmp_path):
     first, second, third = (make(tmp_path / name) for name in ("n1", "n2", "n3"))
     (first / "journal").unlink()
     assert restored(first, second, lacking="from 31 on may be missing")["last"] == LAST
@@ -289,7 +289,7 @@ def test_a_set_aside_folder_is_read_but_a_healthy_directorys_state_is_preferred(
     assert answer("restore", folder, healthy, "--data-dir", tmp_path / "both", "--partial")["keys"] == LAST - 1
 
 
-def test_a_running_node_and_a_restore_exclude_each_other_from_a_data_directory(tmp_path):
+def test_a_node_and_a_restore_cannot_use_the_same_data_directory_at_the_same_time(tmp_path):
     directory = make(tmp_path / "n1")
     with survivors_in([directory], lambda *told: None), pytest.raises(StartupError, match="in use"):
         DirectoryLock(directory)

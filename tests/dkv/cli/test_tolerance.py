@@ -19,7 +19,7 @@ from dkv.cli.tolerance import tolerance
         ("cde", [], "a does not reach c, d, e: no majority is left"),
     ],
 )
-def test_the_weakest_group_determines_how_many_nodes_the_cluster_can_lose(
+def test_the_least_redundant_raft_group_determines_how_many_nodes_the_cluster_can_lose(
     lost: str, replicas: list[str], told: str
 ) -> None:
     nodes = {"node": "a", "voters": "abcde", "members": [{"id": id, "reachable": id not in lost} for id in "abcde"]}
@@ -36,12 +36,12 @@ def test_the_weakest_group_determines_how_many_nodes_the_cluster_can_lose(
         ("abc", "", "x", "the cluster can lose 1 node"),
     ],
 )
-def test_a_voter_that_is_falling_behind_counts_as_lost(voters, down, behind, told):
+def test_a_lagging_voter_lowers_the_reported_fault_tolerance(voters, down, behind, told):
     nodes = {"node": "a", "voters": voters, "members": [{"id": id, "reachable": id not in down} for id in voters + "x"]}
     assert tolerance(nodes, {"groups": [{"id": 1, "replicas": voters, "falling_behind": [behind]}]}) == told
 
 
-def test_the_tolerance_is_only_an_upper_bound_without_the_leaders_report():
+def test_fault_tolerance_is_reported_as_an_upper_bound_if_the_replica_lag_is_unknown():
     nodes = {"node": "a", "voters": "abc", "members": [{"id": id, "reachable": True} for id in "abc"]}
     table = {"groups": [{"id": 1, "replicas": "abc", "falling_behind": None}]}
     assert tolerance(nodes, table) == "the cluster can lose at most 1 node"
@@ -80,7 +80,7 @@ def test_a_link_reported_down_in_either_direction_lowers_the_fault_tolerance(vot
     assert sentence(voters, links, **more) == f"{losses}: the cluster can lose {count}"
 
 
-def test_a_cut_between_the_last_two_replicas_leaves_no_majority():
+def test_a_broken_link_between_the_last_two_replicas_is_reported_as_a_lost_majority():
     assert sentence("abcde", ["bc"], dead="d", replicas="bcd").endswith("no majority is left in group 2")
 
 
@@ -111,6 +111,6 @@ def test_the_reported_fault_tolerance_holds_for_every_combination_of_down_links(
         ({"replicas": "abc", "adding": "c", "voters": None}, "no majority is left in group 2"),
     ],
 )
-def test_a_group_in_a_membership_change_is_judged_by_its_current_voters(group, told):
+def test_fault_tolerance_during_a_membership_change_is_computed_from_the_current_voters(group, told):
     nodes = {"node": "a", "voters": "abc", "members": [{"id": id, "reachable": id != "b"} for id in "abc"]}
     assert tolerance(nodes, {"groups": [{"id": 2, **group}]}).endswith(told)

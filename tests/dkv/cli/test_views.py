@@ -54,7 +54,9 @@ def test_cluster_commands_query_the_node_that_knows_the_newest_leader(nodes, com
 
 
 @pytest.mark.parametrize("command", ["nodes", "leader", "shards -o json", "shards locate k"])
-def test_cluster_commands_skip_a_restored_node_that_yields_to_another_cluster(nodes, command, monkeypatch):
+def test_cluster_commands_skip_a_restored_node_that_refuses_requests_in_favour_of_another_cluster(
+    nodes, command, monkeypatch
+):
     monkeypatch.setattr(views, "ASK_S", 60.0)
     give_view(nodes[0], "n1", "n1", term=9, cluster="c2", restore={"writes": 0, "yields_to": "c1"})
     give_view(nodes[1], "n2", "n2", term=2)

@@ -69,7 +69,7 @@ def test_unauthorized_is_raised_if_the_token_file_has_no_new_token(node, file, c
     assert tokens(node) == [OLD]
 
 
-def test_cli_and_pickled_clients_reload_a_relative_token_file_after_a_chdir(node, file, monkeypatch):
+def test_the_token_file_is_still_reloaded_after_the_working_directory_changes(node, file, monkeypatch):
     monkeypatch.chdir(file.parent)
     monkeypatch.setenv("DKV_TOKEN_FILE", file.name)
     monkeypatch.setenv("DKV_NODES", node.address)
@@ -90,7 +90,7 @@ def test_a_watch_refused_for_an_old_token_is_retried_with_the_reloaded_token(nod
         assert (watch.token, tokens(node)) == ("t", [OLD, NEW])
 
 
-def test_a_lock_is_renewed_and_released_under_the_new_token(node, outdated):
+def test_a_lock_is_renewed_and_released_with_the_reloaded_access_token(node, outdated):
     held = Answer(body={"token": 7, "ttl": 600.0, "waited": 0.0})
     node.script = [held, REFUSED, held]
     with Client(node.address, PATIENCE_S, token=outdated) as client, client.lock("a", ttl=600, timeout=0):
@@ -99,14 +99,14 @@ def test_a_lock_is_renewed_and_released_under_the_new_token(node, outdated):
     assert tokens(node) == [OLD, OLD, NEW, NEW]
 
 
-def test_an_ephemeral_key_is_set_under_the_new_token(node, outdated):
+def test_an_ephemeral_key_is_set_with_the_reloaded_access_token(node, outdated):
     node.script = [REFUSED, stored(7)]
     with Client(node.address, PATIENCE_S, token=outdated) as client, client.ephemeral("k", "v", ttl=600) as key:
         assert (key.revision, tokens(node)) == (7, [OLD, NEW])
 
 
 @pytest.mark.parametrize(("found", "own_revision"), [(stored(8, "w"), 8), (stored(7), 7), (stored(9, "foreign"), 7)])
-def test_an_ephemeral_key_resolves_a_write_with_an_unknown_outcome_by_reading(node, outdated, found, own_revision):
+def test_an_ephemeral_key_is_read_back_if_a_write_to_it_had_an_unknown_outcome(node, outdated, found, own_revision):
     node.script = [stored(7), BROKEN, REFUSED, REFUSED, found]
     client = Client(node.address, PATIENCE_S, token=outdated)
     with client, client.ephemeral("k", "v", ttl=600) as key, pytest.raises(UnknownOutcome):

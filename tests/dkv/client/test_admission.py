@@ -48,7 +48,7 @@ def test_at_fourfold_overload_most_admitted_calls_finish_within_their_timeout(ca
     ("name", "usual_s", "left_s", "is_admitted"),
     [(LARGE, 0.7, 1.0, False), (LARGE, 0.7, 1.5, True), (LARGE, 9.0, 2.5, True), ("", 0.7, 1.0, True)],
 )
-def test_a_large_call_is_not_sent_with_less_time_than_it_needs(name, usual_s, left_s, is_admitted):
+def test_a_queued_large_call_is_not_sent_if_too_little_time_remains_to_complete_it(name, usual_s, left_s, is_admitted):
     queue, ticket = Admission().queue(1, name), Ticket(0.0, 5.0, lambda: None)
     for _ in range(100):
         queue.record(usual_s)
@@ -80,7 +80,7 @@ def test_an_admission_granted_to_a_cancelled_call_passes_to_the_next_call():
     assert (last.is_admitted, queue.in_progress) == (True, 1)
 
 
-def test_threads_queue_at_the_client_limit_and_a_timeout_names_that_limit(node):
+def test_threads_wait_at_the_clients_concurrency_limit_and_a_timeout_error_blames_the_limit(node):
     with Client(node.address, timeout=60.0) as client, ThreadPoolExecutor(8) as threads:
         queue = client._admission.queue(1, "linearizable")
         queue.limit = 1
@@ -93,7 +93,7 @@ def test_threads_queue_at_the_client_limit_and_a_timeout_names_that_limit(node):
 
 
 @pytest.mark.asyncio
-async def test_async_tasks_queue_at_the_client_limit_and_a_timeout_names_that_limit(node):
+async def test_tasks_wait_at_the_clients_concurrency_limit_and_a_timeout_error_blames_the_limit(node):
     async with AsyncClient(node.address, timeout=60.0) as client:
         queue = (await client._resources()).admission.queue(1, "linearizable")
         queue.limit = 1

@@ -98,7 +98,7 @@ def test_each_error_code_raises_its_own_exception_type_without_a_retry(
     assert len(node.seen) == 1
 
 
-def test_refused_connection_goes_to_another_node(node: Any, dead_address: str, connect: Connect) -> None:
+def test_a_call_tries_another_node_if_the_connection_is_refused(node: Any, dead_address: str, connect: Connect) -> None:
     client = connect(dead_address, node.address, timeout=PATIENT_S)
     for _ in range(4):
         assert client("set", "k", "v", idempotent=False) == 7
@@ -234,7 +234,7 @@ def test_an_invalid_reply_raises_internal_error_for_reads_and_unknown_outcome_fo
     assert len(node.seen) == 4
 
 
-def test_a_non_http_server_makes_reads_not_applied_and_writes_unknown(node: Any, connect: Connect) -> None:
+def test_a_write_to_a_server_that_does_not_speak_http_has_an_unknown_outcome(node: Any, connect: Connect) -> None:
     class Stranger(type(node.script[0])):  # type: ignore[misc]
         def encode(self) -> bytes:
             return b"SSH-2.0-OpenSSH\r\n\r\n" * 50
@@ -316,7 +316,7 @@ def test_remove_and_transfer_are_not_resent_after_a_lost_reply(node: Any, connec
         assert len(node.seen) == before + 1
 
 
-def test_a_session_client_sends_its_highest_seen_index_as_the_minimum_for_reads(node: Any, connect: Connect) -> None:
+def test_reads_in_session_mode_require_at_least_the_highest_log_index_seen_so_far(node: Any, connect: Connect) -> None:
     client = connect(node.address, timeout=PATIENT_S, level="none", session=True)
     client("get", "k")
     node.script = [ok(node, headers={"X-DKV-Index": "12"})]
@@ -380,7 +380,7 @@ def test_the_history_callback_receives_jepsen_style_events_in_order(node: Any, c
     assert {event.node for event in events if event.type != "invoke"} == {node.address}
 
 
-def test_remove_and_transfer_use_their_own_timeout_instead_of_the_clients(node: Any, connect: Connect) -> None:
+def test_node_removal_and_leader_transfer_do_not_use_the_clients_default_timeout(node: Any, connect: Connect) -> None:
     client = connect(node.address, timeout=PATIENT_S)
     client("remove", "n4")
     client("transfer", timeout=10.0)
@@ -434,7 +434,7 @@ def test_ttls_and_timeouts_accept_a_timedelta(node: Any, connect: Connect) -> No
     assert Terms.of("jobs", ttl, timedelta(0), "me") == Terms("jobs", 86_400.5, 0.0, "me")
 
 
-def test_an_argument_error_quotes_the_value_unless_it_may_be_a_secret(node: Any, connect: Connect) -> None:
+def test_an_argument_error_quotes_the_value_unless_it_looks_like_a_secret(node: Any, connect: Connect) -> None:
     with pytest.raises(BadRequest, match="ttl is '5m';"):
         connect(node.address)("set", "k", "v", ttl="5m")
     with pytest.raises(BadRequest, match="token is of type str;"):

@@ -93,7 +93,7 @@ HARMLESS_REPLIES = [
 
 
 @pytest.mark.parametrize("event", [LOST, SILENT, *UNKNOWN_REPLIES])
-def test_a_write_without_an_id_is_not_retried_once_it_may_have_been_applied(event: Reply | Failed) -> None:
+def test_a_write_without_an_idempotency_id_is_not_retried_after_an_unknown_outcome(event: Reply | Failed) -> None:
     steps = play(operation(BARE), event)
     assert shape(steps) == "Send Raise"
     assert isinstance(steps[-1], Raise)
@@ -111,7 +111,7 @@ def test_a_call_that_was_certainly_not_applied_is_retried(call: Call[Any], event
 
 @pytest.mark.parametrize("event", [LOST, SILENT, *(r for r in UNKNOWN_REPLIES if b"INTERNAL" not in r.body)])
 @pytest.mark.parametrize("call", [READ, SAFE], ids=["read", "safe"])
-def test_reads_and_mutations_with_an_id_survive_a_lost_reply(call: Call[Any], event: Reply | Failed) -> None:
+def test_reads_and_idempotent_writes_are_retried_after_a_lost_reply(call: Call[Any], event: Reply | Failed) -> None:
     steps = play(operation(call), event, OK)
     assert shape(steps).replace(" Wait", "") == "Send Send Done"
 
@@ -136,7 +136,7 @@ def test_definite_refusals_are_raised_at_once(call: Call[Any], code: str) -> Non
         (refusal("ID_REUSED"), "UNKNOWN_OUTCOME", "unknown"),
     ],
 )
-def test_after_a_lost_reply_only_a_refusal_by_the_state_machine_settles_the_outcome(
+def test_after_a_lost_reply_a_cas_mismatch_is_definite_but_other_refusals_leave_the_outcome_unknown(
     last: Reply, code: str, outcome: str
 ) -> None:
     steps = play(operation(SAFE, A), LOST, last)
@@ -178,7 +178,7 @@ NEVER_BEGUN = refusal("LEADERSHIP_LOST", "not_applied")
     ],
 )
 @pytest.mark.parametrize("call", [SAFE, BARE], ids=["safe", "bare"])
-def test_a_write_out_of_attempts_is_not_applied_only_if_no_attempt_may_have_run(
+def test_a_write_that_exhausts_the_retries_has_an_unknown_outcome_if_any_attempt_had_one(
     call: Call[Any], events: list[Event], code: str | None
 ) -> None:
     """``code`` None: nobody knows."""
@@ -212,7 +212,7 @@ def test_no_attempt_starts_too_close_to_the_deadline_to_be_answered(call: Call[A
         assert now >= timeout_s - 2 * min(LAST_ATTEMPT_S, timeout_s / 8) - 0.01, "it gave up early"
 
 
-def test_a_mutation_is_sent_again_only_while_nodes_remember_its_id() -> None:
+def test_a_write_is_not_retried_after_the_cluster_would_have_forgotten_the_idempotency_id() -> None:
     op = operation(SAFE, A, timeout_s=10_000.0)
     now, step, last_sent = 0.0, op.start(0.0), 0.0
     while not isinstance(step, Raise):
@@ -253,7 +253,7 @@ def test_a_leader_hint_is_followed_at_once_and_remembered() -> None:
     assert again.node == B
 
 
-def test_redirect_loop_pauses_and_ends() -> None:
+def test_a_redirect_loop_is_slowed_by_pauses_and_ends_at_the_attempt_limit() -> None:
     op, now, waits, sent = operation(SAFE, A, B, retry=Retry(max_attempts=12)), 0.0, 0, 0
     step = op.start(now)
     for _ in range(100):
@@ -271,7 +271,7 @@ def test_redirect_loop_pauses_and_ends() -> None:
     assert (sent, waits) == (12, 2)
 
 
-def test_a_leader_hint_to_a_node_that_just_timed_out_leads_to_forwarding_instead() -> None:
+def test_the_client_asks_a_follower_to_forward_if_redirected_to_a_node_that_just_timed_out() -> None:
     op = operation(SAFE, A, B)
     first = op.start(0.0)
     assert isinstance(first, Send)
@@ -284,7 +284,7 @@ def test_a_leader_hint_to_a_node_that_just_timed_out_leads_to_forwarding_instead
     assert isinstance(op.advance(refusal("NOT_LEADER", leader=first.node), 2.5), Wait)
 
 
-def test_after_busy_a_read_tries_another_node_and_a_write_waits_for_the_leader() -> None:
+def test_after_a_busy_error_a_read_tries_another_node_and_a_write_retries_at_the_leader() -> None:
     steps = play(operation(READ), refusal("BUSY", retry_after="1"), OK)
     assert shape(steps) == "Send Send Done"
     op = operation(SAFE, A, B)
@@ -543,7 +543,9 @@ DOWN, LATE, MISMATCH = "NO_LEADER not_applied", "TIMEOUT unknown", "CAS_MISMATCH
         ("", [parts(DOWN, LATE)], ["NoLeader", "UnknownOutcome"]),
     ],
 )
-def test_each_command_of_a_non_atomic_batch_gets_an_outcome_covering_all_attempts(id, events, wanted) -> None:
+def test_each_command_of_a_retried_non_atomic_batch_gets_a_result_that_reflects_all_attempts(
+    id, events, wanted
+) -> None:
     call = calls.batch([{"cmd": "set", "key": key, "val": "v"} for key in "ab"], "linearizable", id, atomic=False)
     assert call.request.path == "/?atomic=false"
     done = play(operation(call, retry=Retry(max_attempts=2)), *events)[-1]

@@ -41,12 +41,12 @@ class Watched:
         return standby
 
 
-def test_a_standby_watch_is_due_after_three_missed_pings() -> None:
+def test_a_watch_opens_a_second_connection_after_three_missed_pings() -> None:
     watched = Watched()
     assert [watched.due_in_s(quiet_s, 9.0) for quiet_s in (0.0, 1.0, 1.5, 5.0)] == [1.5, 0.5, 0.0, 0.0]
 
 
-def test_a_standby_watch_is_due_at_once_while_the_node_has_no_leader() -> None:
+def test_a_watch_opens_a_second_connection_at_once_if_the_node_reports_no_leader() -> None:
     watched = Watched()
     watched.reader.feed(b": no leader\n\n: alive\nid: t0\n\n")
     assert watched.due_in_s(0.0, 9.0) == 0.0
@@ -54,12 +54,12 @@ def test_a_standby_watch_is_due_at_once_while_the_node_has_no_leader() -> None:
     assert watched.due_in_s(0.0, 9.0) == 1.5
 
 
-def test_a_watch_without_pings_or_without_a_token_opens_no_standby() -> None:
+def test_a_watch_without_pings_or_a_resume_token_never_opens_a_second_connection() -> None:
     assert Watched(headers={}).due_in_s(60.0, 60.0) == math.inf
     assert Watched(token=None).due_in_s(60.0, 60.0) == math.inf
 
 
-def test_an_accepted_standby_resumes_from_the_token_at_another_node() -> None:
+def test_a_watch_fails_over_to_another_node_and_resumes_from_the_last_position() -> None:
     watched = Watched()
     watched.watching.token = "t7"
     standby = watched.watching.standby(9.0)
@@ -81,7 +81,7 @@ def test_an_accepted_standby_resumes_from_the_token_at_another_node() -> None:
     ],
     ids=["no reply", "a final refusal", "no stream", "another cluster"],
 )
-def test_after_a_failed_standby_the_next_node_is_tried_at_once_until_all_were_tried(reply: Reply | None) -> None:
+def test_watch_failover_tries_every_other_node_once_before_pausing(reply: Reply | None) -> None:
     watched = Watched(4)
     tried = {watched.first}
     for _ in range(3):
@@ -92,7 +92,7 @@ def test_after_a_failed_standby_the_next_node_is_tried_at_once_until_all_were_tr
     assert watched.watching.trouble(60.0) is None
 
 
-def test_standby_pauses_and_timeouts_double_with_each_round_and_reset_after_a_calm_period() -> None:
+def test_pauses_and_timeouts_of_watch_failover_double_after_each_failed_round() -> None:
     watched = Watched(1)
     now = 9.0
     for longest_s, timeout_s in [(0.5, 1.0), (1.0, 2.0), (2.0, 4.0), (4.0, 4.0), (4.0, 4.0)]:
@@ -103,7 +103,7 @@ def test_standby_pauses_and_timeouts_double_with_each_round_and_reset_after_a_ca
     assert watched.fail_standby(now + failover.CALM_S + 0.1).timeout_s == 1.0
 
 
-def test_the_next_standby_is_delayed_after_a_standby_is_dropped_or_accepted() -> None:
+def test_a_watch_pauses_after_a_completed_or_abandoned_failover_before_starting_another() -> None:
     dropped, moved = Watched(), Watched()
     dropped.watching.standby(9.0)
     dropped.watching.drop_standby(9.0)
@@ -112,7 +112,7 @@ def test_the_next_standby_is_delayed_after_a_standby_is_dropped_or_accepted() ->
     assert moved.due_in_s(2.0, 9.0) > 0.0
 
 
-def test_a_client_asks_for_pings_only_for_its_first_open_watches(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_client_requests_pings_for_only_a_limited_number_of_watches(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(failover, "PINGED_WATCHES_MAX", 2)
     rng = random.Random(1)
     nodes = Nodes(["n:1"], rng)
@@ -124,7 +124,7 @@ def test_a_client_asks_for_pings_only_for_its_first_open_watches(monkeypatch: py
 
 
 @pytest.mark.parametrize("whole_batches", [False, True])
-def test_only_a_watch_of_whole_batches_requires_their_ends(whole_batches: bool) -> None:
+def test_a_watch_asks_the_node_to_mark_batch_boundaries_only_if_it_needs_whole_batches(whole_batches: bool) -> None:
     rng = random.Random(1)
     watch = Watching("", None, Nodes(["a:1"], rng), Retry(), rng, now=0.0, first_s=5.0, whole_batches=whole_batches)
     assert ("X-DKV-More" in watch.next_step(0.0).headers) == whole_batches

@@ -49,7 +49,7 @@ def delay(cluster, seconds, *nodes):
 
 @pytest.mark.parametrize("delay_s", [0.002, 0.4], ids=["healthy", "all slow"])
 @pytest.mark.slow
-def test_equally_fast_nodes_share_the_reads_with_at_most_one_percent_hedged_requests(delay_s):
+def test_reads_are_spread_over_equally_fast_nodes_and_at_most_one_percent_are_sent_twice(delay_s):
     cluster = Cluster(1)
     ramp = [(step / 10, delay(cluster, min(delay_s, 0.002 * 1.3**step), *NODES)) for step in range(25)]
     calls_made = len(under_load(cluster, *ramp))
@@ -73,7 +73,7 @@ def test_a_slow_follower_is_avoided_and_gets_reads_again_after_it_recovers(seed,
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize("invites", [False, True])
 @pytest.mark.slow
-def test_a_paused_leader_delays_calls_little_longer_than_the_election(seed, rate, invites):
+def test_a_frozen_leader_delays_calls_only_slightly_longer_than_electing_a_new_leader_takes(seed, rate, invites):
     cluster = Cluster(seed)
     cluster.invites = invites
     events = (1.0, delay(cluster, math.inf, A)), (1.8, partial(cluster.elect, None)), (1.9, partial(cluster.elect, C))
@@ -114,7 +114,7 @@ def test_member_discovery_skips_learners_and_never_forgets_configured_addresses(
     assert nodes.known == (A, C)
 
 
-def test_a_probed_leader_is_ignored_if_its_term_is_older_or_the_client_uses_a_balancer():
+def test_the_client_ignores_a_leader_reported_with_an_old_term_or_from_behind_a_load_balancer():
     nodes = Nodes(NODES, random.Random(1))
     nodes.hear_leader(B, reply({}, term=5, leader=B).headers)
     nodes.hear_leader(A, reply({}, term=4, leader=A).headers)
@@ -126,7 +126,7 @@ def test_a_probed_leader_is_ignored_if_its_term_is_older_or_the_client_uses_a_ba
 
 @pytest.mark.parametrize("addresses", [(A,), (A, B)])
 @pytest.mark.parametrize(("frozen", "took_s"), [(1, 2.5), (2, 7.5)])
-def test_a_call_with_a_long_timeout_is_sent_again_after_its_hedge_time(addresses, frozen, took_s):
+def test_an_unanswered_call_is_resent_after_the_hedging_delay_long_before_the_timeout(addresses, frozen, took_s):
     writes = []
 
     def serve(send, trace, deliver):
@@ -144,7 +144,7 @@ def test_a_call_with_a_long_timeout_is_sent_again_after_its_hedge_time(addresses
     assert run.traces[0].took_s == pytest.approx(took_s, abs=0.3)
 
 
-def test_a_client_that_reaches_the_nodes_directly_ignores_the_hedge_time():
+def test_a_call_is_not_resent_after_the_hedging_delay_if_the_client_reaches_the_leader_directly():
     nodes = Nodes(NODES, random.Random(1))
     nodes.hear_leader(A, reply({}, term=1, leader=A).headers)
     call = replace(GET, at_leader=True, hedge_s=2.5)
@@ -153,14 +153,16 @@ def test_a_client_that_reaches_the_nodes_directly_ignores_the_hedge_time():
     assert isinstance(operation.wake(10.0), Wait)
 
 
-def test_a_lock_wait_attempt_gets_its_wait_time_plus_half_of_the_remaining_timeout():
+def test_the_timeout_of_a_lock_request_is_the_wait_time_plus_half_of_the_remaining_time():
     run = Run(lambda *_: None)
     run.call(LOCK_WAIT, timeout_s=5.0)
     assert (run.sent[0].timeout_s, run.sent[0].is_long) == (3.0, True)
 
 
 @pytest.mark.parametrize(("elected_at", "took_s_max", "asked"), [(0.9, 1.4, [A, C]), (math.inf, 9.1, [A])])
-def test_a_wait_for_a_lock_follows_a_new_leader_and_probes_once_a_second(elected_at, took_s_max, asked):
+def test_a_waiting_lock_request_checks_the_leader_once_a_second_and_moves_to_a_new_leader(
+    elected_at, took_s_max, asked
+):
     def serve(send, trace, deliver):
         term, leader = (2, C) if run.now >= elected_at else (1, A)
         body = {"rest": leader, "token": 1, "ttl": 10, "waited": 0}
@@ -176,7 +178,7 @@ def test_a_wait_for_a_lock_follows_a_new_leader_and_probes_once_a_second(elected
 
 
 @pytest.mark.parametrize("first_s", [0.6, 1.2, math.inf], ids=["first", "late", "never"])
-def test_a_hedged_write_succeeds_with_a_new_mark_after_an_upgrade_expires_mark_zero(first_s):
+def test_a_hedged_write_succeeds_if_a_cluster_upgrade_makes_the_first_attempts_expire(first_s):
     """The first two requests overlap and carry the mark 0. The second one is refused at about 0.9 s."""
     expired = reply(*refusal("MARK_EXPIRED", mark=900, reach_s=600), term=2, leader=B, mark=900)
     stored = reply({"val": "v", "revision": 7}, term=2, leader=B)
@@ -324,7 +326,9 @@ def test_each_bug_injected_into_hedging_is_detected(name):
 FOREVER_S = 100_000.0
 
 
-def test_a_session_read_moves_from_a_silent_node_to_another_and_keeps_its_min_index(node, other_node, connect):
+def test_a_read_in_session_mode_keeps_the_minimum_log_index_when_it_fails_over_to_another_node(
+    node, other_node, connect
+):
     node.script = other_node.script = [Answer(body={"val": "v", "revision": 7}, headers={"X-DKV-Index": "9"})]
     client = connect(node.address, other_node.address, timeout=FOREVER_S, session=True)
     client("get", "k")
@@ -333,7 +337,7 @@ def test_a_session_read_moves_from_a_silent_node_to_another_and_keeps_its_min_in
     assert {seen.headers["x-dkv-min-index"] for seen in other_node.seen[-6:]} == {"9"}
 
 
-def test_a_stalled_write_is_resent_with_the_same_id_to_the_leader_named_by_a_probe(node, other_node, connect):
+def test_a_stalled_write_is_resent_to_the_new_leader_with_the_same_idempotency_id(node, other_node, connect):
     def as_member(term, **body):
         return Answer(body=body, headers={"X-DKV-Term": str(term), "X-DKV-Leader": "n"})
 

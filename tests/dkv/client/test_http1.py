@@ -70,5 +70,5 @@ def test_a_reply_with_an_oversized_head_or_body_raises_connection_error():
         ("dkv.example:80", True, "dkv.example:80"),
     ],
 )
-def test_host_omits_the_default_port_of_its_scheme(node, is_tls, header):
+def test_the_host_header_omits_the_default_port_of_the_url_scheme(node, is_tls, header):
     assert Target(node, is_tls).header == header

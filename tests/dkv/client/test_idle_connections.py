@@ -29,7 +29,7 @@ class FakeConnection:
     ("returned", "kept"),
     [([200], [200]), ([300], [256]), ([256, 200], [144, 144]), ([32] * 9, [32] * 9)],
 )
-def test_the_idle_pool_keeps_a_bursts_connections_and_evicts_those_of_a_former_leader(returned, kept):
+def test_the_pool_trims_the_node_with_the_most_idle_connections_when_the_limit_is_exceeded(returned, kept):
     pool, nodes = Pool(), [[FakeConnection() for _ in range(count)] for count in returned]
     for number, connections in enumerate(nodes):
         for connection in connections:

@@ -253,7 +253,7 @@ def test_an_interrupted_block_leaves_no_ephemeral_key(node, at_calls, monkeypatc
             assert not node.seen or node.seen[-1].command["cmd"] == "delete", interrupter.place
 
 
-def test_dropping_a_reference_to_exit_outside_a_with_statement_keeps_the_lock_held(store):
+def test_discarding_an_unused_reference_to_the_exit_method_does_not_release_the_lock(store):
     with Client(store.address, PATIENCE_S) as client:
         lock = client.lock("a", ttl=600)
         unused = lock.__exit__
@@ -296,7 +296,7 @@ def test_ctrl_c_in_the_parser_is_raised_also_while_another_error_is_handled(kind
 
 
 @pytest.mark.plain
-def test_an_interrupted_call_frees_its_admission_slot(store, at_calls):
+def test_an_interrupted_call_no_longer_counts_against_the_concurrency_limit(store, at_calls):
     interrupter = Interrupter(KeyboardInterrupt, ("sync.py", "kernel/admission.py"), at_calls)
     with Client(store.address, PATIENCE_S) as client:
         for _ in interrupter.rounds():
@@ -335,7 +335,7 @@ def test_ctrl_c_during_thread_start_is_raised_and_not_mistaken_for_a_thread_limi
         assert not store.holders
 
 
-def test_a_failed_thread_start_raises_its_own_error_while_another_is_being_handled():
+def test_a_failed_thread_start_inside_an_except_block_raises_runtime_error():
     try:
         raise LookupError
     except LookupError:

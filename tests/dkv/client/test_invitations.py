@@ -41,16 +41,16 @@ def test_gets_follow_a_new_leader(cluster):
     assert servers(cluster)[B] >= 17
 
 
-def test_a_leaders_read_here_invitation_expires(cluster):
+def test_gets_stop_preferring_the_leader_once_the_read_here_header_has_expired(cluster):
     assert servers(cluster, gap_s=2 * invitations.VALID_S)[A] < 20
 
 
-def test_gets_at_level_none_are_spread_over_all_nodes_despite_a_read_here_header(cluster):
+def test_gets_without_a_consistency_guarantee_are_spread_over_all_nodes_despite_a_read_here_header(cluster):
     cluster.run.nodes.hear_invitation(A, {"x-dkv-read-here": "1"}, cluster.run.now)
     assert min(map(servers(cluster, calls.get("k", "none")).__getitem__, NODES)) >= 9
 
 
-def test_a_burst_of_gets_beyond_the_invitation_limit_is_spread_over_all_nodes(cluster):
+def test_a_burst_of_gets_is_spread_over_all_nodes_despite_the_leaders_read_here_header(cluster):
     cluster.run.nodes.hear_invitation(A, {"x-dkv-read-here": "1"}, cluster.run.now)
     served = servers(cluster, count=invitations.REQUESTS_MAX + 90, gap_s=0)
     assert (served[B], served[C]) == (30, 30)

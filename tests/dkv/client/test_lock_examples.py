@@ -41,7 +41,7 @@ def test_the_backup_example_hands_its_lock_from_a_request_to_a_background_job(st
 
 
 @pytest.mark.asyncio
-async def test_the_web_dependency_example_serves_more_concurrent_requests_than_threads(store, monkeypatch):
+async def test_the_web_server_example_serves_more_concurrent_requests_than_it_has_threads(store, monkeypatch):
     monkeypatch.setenv("DKV_NODES", store.address)
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(2))
     names = run_example("def exclusive", AsyncClient=AsyncClient)
@@ -62,9 +62,7 @@ def two_threads():
 
 
 @pytest.mark.asyncio
-async def test_the_executor_example_releases_its_lock_from_a_thread_that_held_it_earlier(
-    store, two_threads, monkeypatch
-):
+async def test_the_executor_example_releases_the_lock_even_if_pool_threads_are_reused(store, two_threads, monkeypatch):
     first, second = two_threads
     threads = itertools.cycle([first, second, second, first])
 

@@ -245,7 +245,7 @@ def run_programs(kind, monkeypatch, seeds=range(12)):
 
 
 @pytest.mark.parametrize("kind", ["threads", "pool", "tasks"])
-def test_a_shared_lock_differs_from_the_standard_one_only_by_its_rule(kind, monkeypatch):
+def test_a_shared_lock_behaves_like_a_standard_library_lock_except_as_documented(kind, monkeypatch):
     seen = run_programs(kind, monkeypatch)
     assert seen.keys() == {"entered again", "waited", "lost a block", "lost a grant of acquire", "a late worker asked"}
 

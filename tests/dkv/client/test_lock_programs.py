@@ -85,7 +85,7 @@ async def test_a_long_running_task_of_the_only_holder_sees_the_newest_lock_token
 # Whoever has entered is served only for its own use
 
 
-def test_a_thread_that_already_released_cannot_release_its_successors_grant(lock):
+def test_a_former_holder_cannot_release_the_lock_while_another_thread_holds_it(lock):
     lock.acquire()
     lock.release()
     successor = in_thread(lock.acquire)
@@ -94,7 +94,7 @@ def test_a_thread_that_already_released_cannot_release_its_successors_grant(lock
     assert successor.is_held
 
 
-def test_a_former_holder_sees_is_held_false_and_locked_true_while_another_holds_the_lock(lock):
+def test_a_former_holder_sees_the_lock_as_locked_but_not_as_held_while_another_thread_holds_it(lock):
     use_once(lock)
     in_thread(lock.__enter__)
     assert (lock.is_held, lock.locked()) == (False, True)
@@ -130,7 +130,7 @@ async def test_a_child_task_whose_acquire_failed_cannot_release_its_parents_lock
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("is_blocking", [True, False])
-async def test_a_former_holders_child_task_cannot_use_the_next_holders_grant(lock, async_lock, is_blocking):
+async def test_a_task_started_by_a_former_holder_cannot_use_the_lock_of_the_next_holder(lock, async_lock, is_blocking):
     shared = lock if is_blocking else async_lock
     has_passed_on = asyncio.Event()
 
@@ -153,7 +153,7 @@ async def test_a_former_holders_child_task_cannot_use_the_next_holders_grant(loc
 
 
 @pytest.mark.asyncio
-async def test_entering_a_grant_handle_makes_its_token_available_through_the_lock_object(lock):
+async def test_entering_the_result_of_acquire_in_another_thread_makes_the_lock_token_readable_there(lock):
     use_once(lock)
     with in_thread(lock.acquire) as held:
         assert await asyncio.to_thread(lambda: lock.token) == held.token
@@ -162,7 +162,7 @@ async def test_entering_a_grant_handle_makes_its_token_available_through_the_loc
 # Others get no token, and may ask and release until uses overlap
 
 
-def test_an_uninvolved_thread_sees_is_held_but_cannot_check_a_second_holders_grant(lock):
+def test_a_thread_that_never_acquired_a_shared_lock_can_read_is_held_but_cannot_call_check(lock):
     in_thread(use_once, lock)
     in_thread(lock.__enter__)
     assert lock.is_held
@@ -170,13 +170,13 @@ def test_an_uninvolved_thread_sees_is_held_but_cannot_check_a_second_holders_gra
 
 
 @pytest.mark.asyncio
-async def test_an_unrelated_task_can_check_the_first_grant_but_not_a_later_one(lock):
+async def test_a_task_that_never_acquired_the_lock_can_call_check_only_during_the_first_acquisition(lock):
     for step in (lock.acquire, lock.check, lock.release, lock.acquire):
         await in_task(step)
     await in_task(assert_refused, lock.check)
 
 
-def test_a_grant_from_a_second_event_loop_can_be_checked_only_through_its_handle(lock):
+def test_a_lock_reacquired_in_a_second_event_loop_can_be_checked_only_through_the_returned_handle(lock):
     asyncio.run(call(use_once, lock))
     held = asyncio.run(call(lock.acquire))
     assert_refused(lock.check)
@@ -197,7 +197,7 @@ async def test_a_task_can_acquire_and_release_a_blocking_lock_through_to_thread(
     assert cluster.released == [1, 2]
 
 
-def test_before_any_contention_a_late_release_spares_the_successor_only_via_the_handle(lock):
+def test_a_late_release_through_an_old_handle_does_not_release_the_next_holders_lock(lock):
     """The object cannot tell this timer from a handler that stops the present holder."""
     first = lock.acquire()
     lock.release()
@@ -208,7 +208,7 @@ def test_before_any_contention_a_late_release_spares_the_successor_only_via_the_
     assert not successor.is_held
 
 
-def test_after_contention_a_late_release_from_another_thread_releases_nothing(lock):
+def test_a_non_holder_cannot_release_the_lock_once_two_threads_have_competed_for_it(lock):
     with ThreadPoolExecutor(1) as thread, lock:
         successor = thread.submit(lock.acquire)
         eventually(lambda: len(lock._entries), 2)
@@ -218,7 +218,7 @@ def test_after_contention_a_late_release_from_another_thread_releases_nothing(lo
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("raises", [False, True])
-async def test_a_task_whose_acquire_through_to_thread_failed_cannot_release_the_lock(cluster, raises):
+async def test_a_task_cannot_release_the_lock_after_failing_to_acquire_it_in_a_worker_thread(cluster, raises):
     lock = Lock(Terms.of("a", TTL_S, 0, ""), cluster.run, None, cluster)
     held = in_thread(lock.acquire)
     if raises:
@@ -231,7 +231,7 @@ async def test_a_task_whose_acquire_through_to_thread_failed_cannot_release_the_
 
 
 @pytest.mark.parametrize("is_released", [False, True])
-def test_after_a_lost_grant_another_thread_cannot_check_or_release_the_next_grant(lock, cluster, is_released):
+def test_a_non_holder_cannot_check_or_release_a_lock_that_was_reacquired_after_expiring(lock, cluster, is_released):
     lost = in_thread(lock.acquire)
     cluster.expire()
     successor = in_thread(lock.acquire)
@@ -245,7 +245,7 @@ def test_after_a_lost_grant_another_thread_cannot_check_or_release_the_next_gran
 
 @pytest.mark.parametrize("limit", [{"blocking": False}, {"timeout": 0.01}])
 @pytest.mark.parametrize("serve", [in_thread, lambda work: work()], ids=["a thread each", "one scheduler"])
-def test_after_a_failed_second_acquire_another_thread_needs_the_handle_to_release(lock, cluster, serve, limit):
+def test_another_thread_can_release_a_contended_lock_only_through_the_handle_from_acquire(lock, cluster, serve, limit):
     for _ in range(2):
         held = serve(lambda: lock.acquire(**limit))
         assert not serve(lambda: lock.acquire(**limit))
@@ -256,7 +256,7 @@ def test_after_a_failed_second_acquire_another_thread_needs_the_handle_to_releas
 
 
 @pytest.mark.asyncio
-async def test_after_a_failed_second_acquire_a_child_task_needs_the_handle_to_release(async_lock, cluster):
+async def test_a_child_task_can_release_a_contended_lock_only_through_the_handle_from_acquire(async_lock, cluster):
     held = await async_lock.acquire()
     assert not await in_task(lambda: async_lock.acquire(blocking=False))
     await in_task(async_lock.check)

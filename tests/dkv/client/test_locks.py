@@ -142,14 +142,14 @@ def test_a_lock_wait_with_a_timeout_retries_during_an_outage_until_the_timeout(c
     assert cluster.patience[:3] == pytest.approx([left_s + GRACE_S for left_s in (12, 8, 4)])
 
 
-def test_a_late_grant_whose_first_renewal_fails_is_requested_again(clock: Clock) -> None:
+def test_a_lock_is_requested_again_if_the_grant_arrives_late_and_cannot_be_renewed(clock: Clock) -> None:
     tenure = Tenure(terms(), warn=len)
     cluster = Cluster(clock, (12.0, GrantReply(7, 9.0, 0.1)), (9, Unreachable("a")), (0.1, GrantReply(9, 9.0, 0.0)))
     locks.drive(tenure.taking(), cluster, lambda seconds: None)
     assert (tenure.token, tenure.is_held) == (9, True)
 
 
-def test_a_short_grant_is_used_and_renewed_later_if_the_wait_has_no_time_left(clock: Clock) -> None:
+def test_a_lock_granted_just_before_the_timeout_is_kept_even_if_extending_the_ttl_fails(clock: Clock) -> None:
     tenure = Tenure(terms(0.2, ttl=300))
     locks.drive(tenure.taking(), Cluster(clock, (0.6, GrantReply(7, 10.0, 0.0)), (0.4, UnknownOutcome("silent"))))
     assert (tenure.token, tenure.held_until, tenure.renews_at) == (7, 1010, 1000 + 10 / 3)
@@ -326,7 +326,7 @@ def test_a_cancelled_lock_waiter_leaves_the_queue(node: Any) -> None:
     assert [each.method for each in node.seen] == ["PUT", "DELETE"]
 
 
-def test_an_election_reports_its_leader_and_campaign_acquires_its_lock(node: Any) -> None:
+def test_an_election_object_reports_the_current_leader_and_campaigns_by_acquiring_a_lock(node: Any) -> None:
     node.script = [Answer(body={"name": "jobs", "holder": {"label": "one", "token": 3, "ttl": 2.5}, "waiting": 1})]
     with Client(node.address) as client:
         election = client.election("jobs")

@@ -69,7 +69,7 @@ def test_the_cached_address_is_used_while_the_name_server_hangs(node, connect, n
     assert connect(named(node), timeout=60, retry=Retry(1))("get", "k") == "v"
 
 
-def test_a_new_dns_answer_is_used_at_once_and_only_an_unknown_name_clears_the_cache(names, monkeypatch):
+def test_a_cached_dns_answer_is_kept_until_the_address_changes_or_the_name_no_longer_exists(names, monkeypatch):
     monkeypatch.setattr(lookups, "LAST_ANSWER_AFTER_S", 60)
     seen = []
     for names.address, names.error in [("192.0.2.1", 0), ("192.0.2.2", 0), ("", socket.EAI_AGAIN)]:

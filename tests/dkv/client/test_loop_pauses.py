@@ -39,7 +39,7 @@ def test_a_write_without_an_id_is_not_retried_after_the_event_loop_was_blocked()
     ("overloads", "sizes"),
     [("yynnnnn", [1024, 128, 128, 256, 512, 1024, 24]), ("y" * 18, [1024, *[OVERLOADED_CALLS_MIN] * 16, 24])],
 )
-def test_an_overloaded_event_loop_admits_fewer_concurrent_calls_and_leaks_no_slots(overloads, sizes):
+def test_the_client_runs_fewer_concurrent_calls_while_the_event_loop_is_overloaded(overloads, sizes):
     queue = Queue(SHARED_CALLS_MAX)
     running = [queue.enter() for _ in range(SHARED_CALLS_MAX)]
     queue.waiting.extend(Ticket(0.0, 5.0, lambda: running.append(True)) for _ in range(sum(sizes[1:])))

@@ -68,7 +68,7 @@ class Caller:
 DONE = Answer("v", 7)
 
 
-def test_a_mark_is_requested_only_for_the_first_write_and_after_a_long_idle_time() -> None:
+def test_the_client_fetches_a_deduplication_mark_only_before_the_first_write_or_after_idling() -> None:
     caller = Caller()
     assert caller.call(SET, reply(100), reply(200)) == (["ask", "100"], DONE)
     caller.now += marks.REST_S - 1
@@ -78,7 +78,7 @@ def test_a_mark_is_requested_only_for_the_first_write_and_after_a_long_idle_time
 
 
 @pytest.mark.parametrize("is_answered", [True, False], ids=["answered", "cancelled"])
-def test_concurrent_first_writes_wait_a_limited_time_for_one_shared_mark_request(is_answered: bool) -> None:
+def test_concurrent_first_writes_share_one_request_for_a_deduplication_mark(is_answered: bool) -> None:
     nodes = Caller().nodes
     first, second = (Operation(SET, nodes, Retry(), random.Random(1), deadline=5) for _ in range(2))
     asked, steps = first.start(0.0), [second.start(0.0)]
@@ -93,14 +93,14 @@ def test_concurrent_first_writes_wait_a_limited_time_for_one_shared_mark_request
     assert (len(steps) - 1, request.path, request.headers.get("X-DKV-Mark")) == wanted
 
 
-def test_a_read_sends_no_mark_but_its_reply_supplies_the_mark_for_later_writes() -> None:
+def test_the_reply_to_a_read_supplies_the_deduplication_mark_for_later_writes() -> None:
     caller = Caller()
     assert caller.call(calls.get("k", "none"), reply(200)) == (["-"], DONE)
     assert caller.call(calls.get("k", "none"), reply(100)) == (["-"], DONE)
     assert caller.call(SET, reply(300)) == (["200"], DONE)
 
 
-def test_a_mark_from_another_cluster_replaces_the_current_mark_even_if_lower() -> None:
+def test_the_client_adopts_the_deduplication_mark_of_a_new_cluster_even_if_it_is_lower() -> None:
     caller = Caller()
     caller.call(calls.get("k", "none"), reply(900, cluster="wiped"))
     caller.call(calls.get("k", "none"), reply(100, cluster="new"))
@@ -108,13 +108,13 @@ def test_a_mark_from_another_cluster_replaces_the_current_mark_even_if_lower() -
 
 
 @pytest.mark.parametrize("headers", [{"term": "3"}, {}], ids=["an old node", "a proxy that drops headers"])
-def test_a_client_requests_a_mark_only_once_if_the_nodes_report_none(headers: dict[str, str]) -> None:
+def test_the_client_asks_for_a_deduplication_mark_only_once_if_the_nodes_send_none(headers: dict[str, str]) -> None:
     caller, silent = Caller(), reply(None, **headers)
     assert caller.call(SET, silent, silent) == (["ask", "0"], DONE)
     assert caller.call(SET, silent) == (["0"], DONE)
 
 
-def test_a_mark_request_that_times_out_is_retried_at_another_node() -> None:
+def test_a_request_for_a_deduplication_mark_is_retried_at_another_node_after_a_timeout() -> None:
     caller = Caller(A, B)
     assert caller.call(SET, Failed(Failure.SILENT, ""), reply(100), reply(100), attempts=1) == (
         ["ask", "ask", "100"],
@@ -141,7 +141,7 @@ def test_a_mark_request_that_times_out_is_retried_at_another_node() -> None:
         (locks.give_back("l", "me"), False),
     ],
 )
-def test_every_call_with_ids_carries_the_mark(call: Call[Any], has_mark: bool) -> None:
+def test_every_call_with_an_idempotency_id_sends_the_x_dkv_mark_header(call: Call[Any], has_mark: bool) -> None:
     assert Caller(mark=100).call(call, REFUSED, attempts=1)[0] == ["100" if has_mark else "-"]
 
 
@@ -164,13 +164,13 @@ def test_every_call_with_ids_carries_the_mark(call: Call[Any], has_mark: bool) -
         (0, [LOST, expired(900), expired(999)], "0 0 900", "UNKNOWN_OUTCOME"),
     ],
 )
-def test_a_write_gets_a_new_mark_only_if_no_earlier_attempt_may_have_been_applied(
+def test_a_write_gets_a_new_deduplication_mark_only_if_it_was_certainly_not_applied(
     mark: int, events: list[Event], carried: str, end: Any
 ) -> None:
     assert Caller(mark=mark).call(SET, *events) == (carried.split(), end)
 
 
-def test_resending_with_a_new_mark_does_not_count_against_the_attempt_limit() -> None:
+def test_resending_a_write_with_a_new_deduplication_mark_does_not_count_as_an_attempt() -> None:
     assert Caller(mark=100).call(SET, expired(900), reply(900), attempts=1) == (["100", "900"], DONE)
 
 
@@ -178,7 +178,7 @@ THREE = [Set("a", "v"), Set("b", "v"), Set("c", "v")]
 TIMED_OUT = {"error": "Late.", "code": "TIMEOUT", "outcome": "unknown"}
 
 
-def test_an_atomic_batch_with_an_expired_mark_is_resent_or_unknown_as_a_whole() -> None:
+def test_an_atomic_batch_with_an_expired_deduplication_mark_is_resent_or_fails_as_a_whole() -> None:
     call, refused = calls.batch(THREE, "none", "one"), expired(900, replies=[EXPIRED] * 3)
     assert Caller(mark=100).call(call, refused, reply(900, [STORED] * 3)) == (["100", "900"], [DONE] * 3)
     assert Caller(mark=100).call(call, LOST, refused) == (["100", "100"], "UNKNOWN_OUTCOME")
@@ -192,9 +192,7 @@ def test_an_atomic_batch_with_an_expired_mark_is_resent_or_unknown_as_a_whole() 
         (calls.sets(THREE, "one", atomic=False), ["one/0", "one/2"]),
     ],
 )
-def test_only_the_refused_commands_of_a_non_atomic_batch_are_resent_with_the_new_mark(
-    call: Call[Any], ids: list[str]
-) -> None:
+def test_only_the_expired_commands_of_a_non_atomic_batch_are_resent(call: Call[Any], ids: list[str]) -> None:
     caller, again = Caller(mark=100), reply(900, [{**STORED, "revision": 8}, {**STORED, "revision": 9}])
     carried, answers = caller.call(call, expired(900, replies=[EXPIRED, STORED, EXPIRED]), again)
     assert (carried, [answer.revision for answer in answers]) == (["100", "900"], [8, 7, 9])
@@ -226,7 +224,7 @@ def test_only_the_refused_commands_of_a_non_atomic_batch_are_resent_with_the_new
         ([expired(900, replies=[EXPIRED, STORED, TIMED_OUT])], 1, "0", "unknown ok unknown"),
     ],
 )
-def test_each_command_of_a_non_atomic_batch_gets_its_own_outcome_after_a_mark_expires(
+def test_each_command_of_a_non_atomic_batch_gets_a_separate_outcome_if_retries_become_too_old(
     events: list[Event], attempts: int, carried: str, outcomes: str
 ) -> None:
     call = calls.batch(THREE, "none", "one", atomic=False)

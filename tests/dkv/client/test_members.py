@@ -93,7 +93,7 @@ def test_member_discovery_probes_each_known_address_once_until_a_member_answers(
 
 
 @pytest.mark.slow
-def test_an_outage_causes_few_probes():
+def test_the_client_sends_few_member_discovery_requests_during_an_outage():
     cluster = Changing(1, REFUSED)
     cluster.run.call(SET)
     cluster.run.finish()
@@ -123,7 +123,7 @@ def test_an_async_client_learns_the_members_discovered_by_its_renewal_thread(clu
         ((A, B), [SET] * 10, 0),
     ],
 )
-def test_only_a_client_with_one_address_asks_for_the_members_early(addresses, calls_made, probes):
+def test_a_client_with_only_one_address_fetches_the_member_list_after_the_first_calls(addresses, calls_made, probes):
     def serve(send, trace, deliver):
         body = {**listing(*NODES), "val": "v", "revision": 7, "token": 7, "ttl": 10, "waited": 0}
         run.after(0.002, partial(deliver, reply(body)))
@@ -146,7 +146,7 @@ def test_only_a_client_with_one_address_asks_for_the_members_early(addresses, ca
     ],
     ids=["a member", "several members", "a load balancer or a published port", "not resolved"],
 )
-def test_a_client_with_a_host_name_learns_the_members_only_if_the_name_is_a_members(resolved, learnt):
+def test_a_client_discovers_the_members_only_if_the_given_host_name_resolves_to_a_member(resolved, learnt):
     nodes = Nodes(["name:1"], Random(1))
     Probes(nodes, ip_addresses=lambda node: resolved).hear_members(reply(listing(*NODES)))
     assert nodes.known == ("name:1", *learnt)

@@ -58,7 +58,7 @@ def scene(kind: Any) -> Iterator[Scene]:
 
 
 @pytest.mark.parametrize("size", [1, 50, 1000])
-def test_a_batch_reader_returns_whole_batches_and_no_token_inside_one(size: int) -> None:
+def test_the_watch_reader_of_a_mirror_returns_only_complete_batches_of_events(size: int) -> None:
     whole = event("t1", "a", more=True) + event("t2", "b") + event("t3", "c") + b"id: t4\n\n"
     stream = whole + event("t5", "d", more=True) + b"id: t5\n\n"
     reader = BatchReader()
@@ -112,7 +112,7 @@ def test_a_mirror_hides_a_partial_batch_and_fetches_it_again_after_a_disconnect(
     assert scene.wait(before) == {"a": "1", "b": "1"}
 
 
-def test_after_compacted_a_mirror_keeps_its_keys_until_it_has_scanned_again(scene: Scene) -> None:
+def test_a_mirror_keeps_the_old_keys_while_it_rescans_after_a_compacted_error(scene: Scene) -> None:
     scene.open(a="0").connection.close()
     before = scene.mirror.snapshot()
     scene.next_watch("t0").refuse(410, "COMPACTED")
@@ -136,7 +136,7 @@ def test_opening_a_mirror_scans_again_if_the_first_scan_is_too_old_to_watch_from
     assert entering.result(PATIENCE_S) == {"a": "1"}
 
 
-def test_opening_a_mirror_raises_upgrade_pending_if_no_node_marks_batch_ends(kind: Any) -> None:
+def test_opening_a_mirror_fails_if_all_nodes_are_too_old_to_report_batch_boundaries(kind: Any) -> None:
     with closing(ManualNodes(1)) as nodes, driver(kind, nodes.addresses) as made:
         scene = Scene(nodes, made)
         now = [0.0]
@@ -150,7 +150,7 @@ def test_opening_a_mirror_raises_upgrade_pending_if_no_node_marks_batch_ends(kin
             entering.result(PATIENCE_S)
 
 
-def test_a_mirror_skips_a_node_of_an_older_version_and_reports_upgrade_pending(
+def test_a_mirror_reports_that_an_upgrade_is_needed_and_skips_a_node_that_is_too_old(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("dkv.client.watches.watching.TROUBLE_S", 0.0)
@@ -164,7 +164,7 @@ def test_a_mirror_skips_a_node_of_an_older_version_and_reports_upgrade_pending(
     assert scene.wait(before) == {"a": "1"}
 
 
-def test_a_mirror_of_a_replaced_cluster_keeps_its_keys_and_ends(scene: Scene) -> None:
+def test_a_mirror_stops_updating_but_keeps_the_keys_if_the_cluster_is_replaced(scene: Scene) -> None:
     scene.open(a="0").connection.close()
     scene.next_watch("t0").refuse(421, "WRONG_CLUSTER")
     with pytest.raises(ClusterReplaced):
@@ -183,7 +183,7 @@ def test_closing_a_mirror_ends_its_watch_and_fails_pending_waits(scene: Scene) -
     assert scene.mirror == {"a": "0"}
 
 
-def test_a_mirror_reports_trouble_in_a_forked_child(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_mirror_reports_an_error_in_a_forked_child(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     scene.open(a="0")
     monkeypatch.setattr(scene.mirror, "_pid", os.getpid() + 1)
     assert "forked child" in str(scene.mirror.trouble)

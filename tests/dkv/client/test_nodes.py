@@ -140,7 +140,7 @@ def test_leader_hints_add_new_nodes_up_to_a_limit() -> None:
     assert len(nodes) == NODES_MAX
 
 
-def test_a_client_never_mixes_a_recovered_cluster_with_nodes_that_send_no_cluster_id() -> None:
+def test_a_client_never_uses_both_a_recovered_cluster_and_old_nodes_without_a_cluster_id() -> None:
     old, recovered = {"x-dkv-term": "3"}, {"x-dkv-term": "4", "x-dkv-cluster": "c2; origin=c1"}
     for first, second in ((old, recovered), (recovered, old)):
         nodes = Nodes(["n1:1"], random.Random(0))

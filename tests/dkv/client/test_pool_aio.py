@@ -88,7 +88,7 @@ async def test_a_failure_counts_as_not_sent_only_if_the_request_was_never_writte
 
 
 @pytest.mark.parametrize("dial_fails", [False, True])
-async def test_a_request_takes_a_freed_connection_while_its_own_is_being_made(monkeypatch, dial_fails):
+async def test_a_request_that_is_still_connecting_uses_another_connection_that_becomes_free(monkeypatch, dial_fails):
     monkeypatch.setattr(pool_aio, "CONNECTIONS_MAX", 2)
     async with echoing() as echo:
         await echo.ask("/")

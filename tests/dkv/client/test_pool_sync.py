@@ -57,7 +57,9 @@ def test_a_request_that_has_no_connection_by_its_deadline_is_not_sent(pool, node
     assert exchange.outcome == Failed(Failure.NOT_SENT, "the call timed out"), "the thread has not sent it either"
 
 
-def test_a_request_whose_sending_has_begun_may_have_arrived(pool, node, may_go_on, monkeypatch):
+def test_a_request_that_times_out_during_sending_is_reported_as_unanswered_rather_than_unsent(
+    pool, node, may_go_on, monkeypatch
+):
     has_begun = threading.Event()
 
     def send(*_):

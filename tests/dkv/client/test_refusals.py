@@ -163,12 +163,12 @@ def test_a_refusal_delays_no_call_outside_its_scope(name):
         ("NO_SPACE", "set", set()),
     ],
 )
-def test_a_refusal_makes_exactly_the_calls_in_its_scope_avoid_the_node(name, refused, delayed):
+def test_after_a_refusal_only_the_affected_kinds_of_calls_avoid_the_node(name, refused, delayed):
     assert {other for other in CALLS if after(name, refused, True).avoids_a(other)} == delayed
 
 
 @pytest.mark.plain
-def test_the_scope_test_detects_a_refusal_rule_that_is_too_wide(monkeypatch):
+def test_the_test_for_delayed_calls_fails_if_a_busy_error_makes_all_calls_avoid_the_node(monkeypatch):
     monkeypatch.setitem(RULES, "BUSY", Rule(Reach.NODE, Reaction.ELSEWHERE))
     with pytest.raises(AssertionError, match="after a refused"):
         test_a_refusal_delays_no_call_outside_its_scope("BUSY")

@@ -42,7 +42,7 @@ def entered(queue, count):
     return made
 
 
-def test_releases_beyond_the_limit_are_admitted_in_order(queue):
+def test_lock_releases_over_the_concurrency_limit_are_sent_in_arrival_order(queue):
     first, *_, gone, second, third = entered(queue, IN_FLIGHT_MAX + 3)
     queue.leave(gone)
     assert (first.is_admitted, second.is_admitted) == (True, False)
@@ -55,7 +55,7 @@ def test_an_unsent_release_frees_its_queue_slot_when_it_is_garbage_collected(que
     assert entered(queue, 1)[0].is_admitted
 
 
-def test_a_waiting_release_times_out_only_after_the_others_have_stopped_succeeding(queue, clock):
+def test_a_queued_lock_release_does_not_time_out_while_other_releases_keep_succeeding(queue, clock):
     *_, waiting = entered(queue, IN_FLIGHT_MAX + 1)
     clock.now = 60.0
     queue.note_success()
@@ -162,7 +162,7 @@ def test_a_non_blocking_acquire_requests_the_full_ttl_only_after_it_has_the_lock
     assert (float(asked["ttl"][0]), float(renewed["ttl"][0]), renewed["token"]) == (WAITING_TTL_S, 600, ["7"])
 
 
-def test_cancelled_releases_share_a_queue_separate_from_that_of_the_event_loop():
+def test_cancelled_lock_releases_are_retried_in_a_separate_queue_from_normal_releases():
     client = AsyncClient("127.0.0.1:1")
     call = give_back("a", "me")
     one, other = (client._blocking_client()._session.release_queue(call) for _ in range(2))

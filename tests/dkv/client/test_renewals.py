@@ -82,7 +82,7 @@ def cluster():
 
 
 @pytest.mark.slow
-def test_stalled_renewals_use_a_limited_number_of_threads_and_delay_no_other_queue(cluster):
+def test_stalled_renewals_use_few_threads_and_do_not_delay_other_kinds_of_renewal(cluster):
     for number in range(LOCK_CREW.most + 20):
         cluster.keep(Lease(f"s{number}", is_lock=True))
         eventually(lambda: len(cluster.stalled), min(number + 1, LOCK_CREW.most))
@@ -104,7 +104,7 @@ def test_a_lock_is_renewed_while_many_other_lock_renewals_hang(cluster):
     eventually(lambda: healthy.renewals > 5, True)
 
 
-def test_a_key_renewal_starts_while_an_earlier_batch_for_its_group_hangs(cluster):
+def test_a_key_renewal_starts_even_while_an_earlier_key_renewal_hangs(cluster):
     cluster.keep(Lease("s"))
     eventually(lambda: len(cluster.stalled), 1)
     cluster.keep(Lease("s2"))
@@ -129,14 +129,14 @@ def behind_a_balancer(delay_s, addresses, renewals):
 
 
 @pytest.mark.parametrize("addresses", [NODES[:1], NODES[:2]])
-def test_a_renewal_gets_past_a_frozen_node_behind_balancers(addresses):
+def test_a_renewal_succeeds_quickly_despite_a_frozen_node_behind_a_load_balancer(addresses):
     run, most_open = behind_a_balancer(lambda rng: rng.choice([0.005, 0.005, math.inf]), addresses, 1000)
     assert sum(trace.took_s for trace in run.traces) / 1000 < 0.15
     assert most_open <= 3
 
 
 @pytest.mark.parametrize(("delay_s", "requests_max"), [(0.005, 1), (0.15, 1.5), (3.0, 16)])
-def test_duplicate_renewal_requests_stay_few_for_both_fast_and_slow_clusters(delay_s, requests_max):
+def test_a_renewal_sends_few_duplicate_requests_whether_the_cluster_is_fast_or_slow(delay_s, requests_max):
     run, _ = behind_a_balancer(lambda rng: delay_s, NODES[:1], 50)
     assert sum(send.request.method == "PUT" for send in run.sent) <= 50 * requests_max
 
@@ -147,7 +147,7 @@ def test_a_lock_loss_is_reported_even_while_its_renewal_hangs(cluster):
     assert lost.wait(PATIENCE_S)
 
 
-def test_key_renewals_are_batched_and_a_forbidden_key_fails_alone():
+def test_a_forbidden_key_does_not_make_other_renewals_in_the_same_batch_fail():
     cluster, leases = Cluster(), [Lease("f"), *(Lease(f"a{number}") for number in range(3000))]
     errors = {lease.name: type(error) for lease, error in renew_together(leases, cluster.run) if error}
     assert errors == {"f": Forbidden}
@@ -156,7 +156,7 @@ def test_key_renewals_are_batched_and_a_forbidden_key_fails_alone():
     assert max(cluster.sizes) <= BATCH_COMMANDS_MAX
 
 
-def test_overdue_renewals_are_batched_on_the_fallback_path_until_the_stall_ends(cluster):
+def test_overdue_renewals_are_sent_in_batches_by_a_fallback_while_normal_renewals_hang(cluster):
     other_way, leases = Cluster(), [Lease(f"s{number}") for number in range(100)]
     other_way.resume.set()
     for lease in leases:
@@ -252,7 +252,9 @@ def test_a_hanging_renewal_is_sent_again_at_half_of_the_ttl(node, block, pass_ti
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("block", BLOCKS)
-async def test_the_event_loop_renews_while_the_thread_gets_no_connection(node, block, pass_time, monkeypatch):
+async def test_the_event_loop_takes_over_renewals_while_the_renewal_thread_cannot_connect(
+    node, block, pass_time, monkeypatch
+):
     node.script, has_failed = [KEPT], threading.Event()
 
     def fail(client, call, timeout_s):

@@ -96,7 +96,7 @@ def test_an_unsharded_cluster_needs_no_routing_table_request() -> None:
     assert [world.set("k") for _ in range(3)] == [[A]] * 3
 
 
-def test_a_redirect_corrects_the_route_of_its_slot_and_refreshes_the_routing_table(world: World) -> None:
+def test_a_redirect_corrects_the_route_for_the_key_and_refreshes_the_routing_table(world: World) -> None:
     first, second, *_ = KEYS[2]
     world.leaders[2] = C
     assert [world.set(first), world.set(second)] == [[B, C], ["table", C]]
@@ -138,7 +138,7 @@ def test_a_failed_routing_table_request_neither_fails_a_write_nor_uses_an_attemp
     assert [world.set(KEYS[2][0], attempts=1) for _ in range(3)] == [[A], ["table", A], [A]]
 
 
-def test_both_clients_route_by_slot_and_never_use_a_revision_as_the_session_index(
+def test_sync_and_async_clients_route_each_key_to_the_right_shard_leader(
     connect: Any, node: Any, other_node: Any
 ) -> None:
     world, scripted = World(A), type(node.script[0])

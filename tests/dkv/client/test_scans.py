@@ -51,7 +51,7 @@ def test_a_scan_requests_each_page_with_the_token_of_the_previous_page(node: Any
     ]
 
 
-def test_keys_requests_a_scan_without_values(node: Any, connect: Connect) -> None:
+def test_the_keys_method_requests_a_scan_without_values(node: Any, connect: Connect) -> None:
     node.script = [page(node, "a", "b", val=None)]
     assert collect(connect(node.address, level="none"), "keys", after="A&b") == ["a", "b"]
     assert queries(node) == [{"limit": "1000", "after": "A&b", "keys": "1", "level": "none"}]
@@ -77,7 +77,9 @@ def test_all_pages_of_a_snapshot_scan_come_from_the_same_node(node: Any, other_n
     assert {query["snapshot"] for each in (node, other_node) for query in queries(each)} == {"1"}
 
 
-def test_a_snapshot_scan_raises_compacted_if_its_snapshot_is_gone(node: Any, connect: Connect) -> None:
+def test_a_snapshot_scan_raises_a_compacted_error_if_the_node_has_dropped_the_snapshot(
+    node: Any, connect: Connect
+) -> None:
     gone = {"error": "Begin again.", "code": "COMPACTED", "outcome": "not_applied", "retryable": False}
     node.script = [page(node, "a", next="t1"), type(node.script[0])(410, gone)]
     with pytest.raises(Compacted, match="Begin again"):

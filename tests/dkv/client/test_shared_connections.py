@@ -85,7 +85,7 @@ async def test_a_burst_shares_a_connection_only_if_the_node_announces_pipelining
         assert not announces or len(node.tasks) == 5
 
 
-async def test_a_burst_opens_few_connections_when_the_first_reply_is_slightly_late(monkeypatch):
+async def test_a_burst_of_calls_opens_few_connections_while_waiting_to_learn_if_the_node_can_pipeline(monkeypatch):
     async def wait(heard, timeout_s):
         if timeout_s > pool_aio.ANNOUNCEMENT_S:
             await heard.wait()
@@ -97,7 +97,7 @@ async def test_a_burst_opens_few_connections_when_the_first_reply_is_slightly_la
         assert 4 < sum(group is None for _, group in node.seen) <= pool_aio.DIALS_PER_ANNOUNCEMENT
 
 
-async def test_a_stalled_group_delays_no_other_and_pipelined_calls_time_out_independently(monkeypatch):
+async def test_a_stalled_pipelined_call_does_not_delay_calls_to_other_raft_groups(monkeypatch):
     async with serving(monkeypatch) as node:
         stalled, cancelled, hasty, patient = node.ask("/stall"), node.ask("/b"), node.ask("/c", 1, 2), node.ask("/d")
         await node.is_stalled.wait()
@@ -117,7 +117,7 @@ async def test_no_more_requests_are_pipelined_than_the_node_has_announced(monkey
         assert "/ninth" not in dict(node.seen)
 
 
-async def test_a_misdirected_call_and_later_calls_of_its_group_use_unshared_connections(monkeypatch):
+async def test_calls_to_a_raft_group_stop_sharing_a_connection_after_a_misdirected_error(monkeypatch):
     async with serving(monkeypatch) as node:
         assert ends([await node.ask("/relayed"), await node.ask("/a"), await node.ask("/b", 2)]) == [
             "/relayed",
@@ -130,7 +130,7 @@ async def test_a_misdirected_call_and_later_calls_of_its_group_use_unshared_conn
 @pytest.mark.parametrize(
     ("path", "wanted"), [("/close", ["/close", Failure.NOT_SENT]), ("/drop", [Failure.LOST, Failure.LOST])]
 )
-async def test_calls_in_flight_on_a_closed_connection_are_lost_unless_the_close_was_announced(
+async def test_pipelined_calls_on_a_closed_connection_count_as_lost_unless_the_node_announced_the_close(
     monkeypatch, path, wanted
 ):
     async with serving(monkeypatch) as node:

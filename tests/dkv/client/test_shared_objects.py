@@ -125,7 +125,7 @@ def test_any_thread_can_read_the_lock_token_until_a_second_thread_uses_the_lock(
             first.check()
 
 
-def test_a_reentered_grant_handle_does_not_show_its_new_grant_to_worker_threads(client):
+def test_other_threads_do_not_see_a_lock_handle_as_held_after_it_is_entered_again(client):
     with client.lock("a") as lock:
         pass
     with lock:
@@ -148,7 +148,7 @@ def test_the_lock_timeout_includes_the_wait_behind_other_users_of_the_same_objec
     assert [seen.method for seen in store.seen] == ["PUT", "DELETE"] * 2
 
 
-def test_after_a_local_wait_the_lock_request_carries_only_the_remaining_timeout(store, client):
+def test_time_spent_waiting_for_another_thread_is_deducted_from_the_lock_requests_timeout(store, client):
     lock = client.lock("a", timeout=9)
     with ThreadPoolExecutor(1) as pool, lock:
         pool.submit(lambda: lock.acquire().release())
@@ -206,7 +206,7 @@ async def test_the_task_that_calls_acquire_holds_the_lock_even_if_another_task_a
 
 
 @pytest.mark.asyncio
-async def test_a_campaign_restarted_in_new_tasks_shows_is_held_to_other_threads(store):
+async def test_other_threads_see_an_election_as_won_even_if_each_campaign_runs_in_a_new_task(store):
     async with AsyncClient(store.address, PATIENCE_S) as client:
         campaign = client.election("a").campaign(ttl=600)
 
@@ -218,7 +218,7 @@ async def test_a_campaign_restarted_in_new_tasks_shows_is_held_to_other_threads(
         assert not campaign.is_held
 
 
-def test_a_pool_thread_waits_for_a_lock_that_it_entered_in_another_context(client):
+def test_a_pool_thread_running_a_second_job_waits_for_the_lock_held_by_the_first_job(client):
     lock = client.lock("a", ttl=600)
     with ThreadPoolExecutor(1) as pool:
         first = pool.submit(copy_context().run, lock.__enter__).result()
@@ -246,7 +246,7 @@ def test_acquire_takes_the_arguments_of_a_threading_lock(store, client):
             lock.acquire(**wrong)
 
 
-def test_acquire_is_false_for_a_holder_elsewhere_and_raises_for_an_outage(node, dead_address):
+def test_acquire_returns_false_if_the_lock_is_taken_and_raises_if_the_cluster_is_unreachable(node, dead_address):
     node.script = [Answer(409, {"error": "Held.", "code": "LOCKED"})]
     with Client(node.address) as client:
         assert not client.lock("a").acquire(blocking=False)
@@ -264,7 +264,7 @@ async def test_a_blocking_acquire_raises_instead_of_blocking_the_holders_event_l
 
 
 @pytest.mark.asyncio
-async def test_a_worker_of_the_first_grant_does_not_see_a_second_grant_requested_in_advance(store):
+async def test_a_worker_thread_of_the_previous_holder_does_not_see_the_lock_as_held(store):
     async with AsyncClient(store.address, PATIENCE_S) as client:
         lock = client.lock("a", ttl=600)
         first, second = (asyncio.create_task(lock.acquire()) for _ in range(2))
@@ -317,7 +317,7 @@ def test_closing_the_client_fails_local_lock_waiters_with_client_closed(store, c
     asyncio.run(in_loop())
 
 
-def test_a_forked_child_acquires_a_shared_lock_independently_of_its_parents_grant(store, client, monkeypatch):
+def test_a_forked_child_acquires_an_inherited_lock_object_independently_of_the_parent(store, client, monkeypatch):
     lock, pid = client.lock("a", timeout=0), os.getpid()
     with lock as parents:
         with monkeypatch.context() as child:
@@ -330,7 +330,7 @@ def test_a_forked_child_acquires_a_shared_lock_independently_of_its_parents_gran
     assert dict(parse_qsl(store.seen[1].path))["label"].endswith(f":{pid + 1}")
 
 
-def test_a_forked_child_can_exit_its_own_lock_block_from_any_thread_but_not_its_parents(store, client, monkeypatch):
+def test_a_forked_child_can_exit_only_the_lock_blocks_that_it_entered_itself(store, client, monkeypatch):
     lock, pid = client.lock("a", timeout=0), os.getpid()
     with lock, monkeypatch.context() as child:
         child.setattr(os, "getpid", lambda: pid + 1)
@@ -422,7 +422,7 @@ class Stopper:
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("make", [lambda told: partial(stop_work, told), lambda told: lambda: stop_work(told), Stopper])
-async def test_on_lost_may_be_a_coroutine_function(store, make):
+async def test_the_on_lost_callback_can_be_a_coroutine_function(store, make):
     told, store.is_revoked = asyncio.Queue(), True
     WHO.set("the leader")
     async with AsyncClient(store.address, PATIENCE_S) as client:
@@ -433,7 +433,7 @@ async def test_on_lost_may_be_a_coroutine_function(store, make):
 
 
 @pytest.mark.asyncio
-async def test_an_ephemeral_keys_async_on_lost_runs_and_its_error_reaches_the_loop_handler(node):
+async def test_an_error_in_an_async_on_lost_callback_reaches_the_event_loops_exception_handler(node):
     node.script = [node.script[0], Answer(409, {"error": "No.", "code": "CAS_MISMATCH", "revision": 9})]
     failures = asyncio.Queue()
     asyncio.get_running_loop().set_exception_handler(lambda loop, context: failures.put_nowait(context["exception"]))
@@ -446,7 +446,7 @@ async def test_an_ephemeral_keys_async_on_lost_runs_and_its_error_reaches_the_lo
 
 
 @pytest.mark.parametrize("on_lost", [stop_work, partial(stop_work, None), Stopper(None), "stop", lambda: (yield)])
-def test_the_blocking_client_refuses_an_unusable_on_lost_before_sending_anything(store, client, on_lost):
+def test_the_blocking_client_refuses_an_invalid_on_lost_callback_before_sending_anything(store, client, on_lost):
     for take in (partial(client.lock, "a"), client.election("a").campaign, partial(client.ephemeral, "a", "v")):
         with pytest.raises(BadArgument, match="on_lost"):
             take(on_lost=on_lost)

@@ -33,7 +33,7 @@ def trickle(listener: socket.socket) -> None:
             return
 
 
-def test_a_trickled_reply_does_not_outlast_the_deadline() -> None:
+def test_a_call_times_out_even_if_the_reply_keeps_arriving_very_slowly() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         thread = threading.Thread(target=trickle, args=(listener,))
         thread.start()
@@ -122,7 +122,9 @@ async def test_tasks_share_a_client(node: Any) -> None:
 
 
 @pytest.mark.asyncio
-async def test_the_history_records_a_cancelled_write_as_info_and_a_cancelled_read_as_fail(node: Any) -> None:
+async def test_the_jepsen_history_records_a_cancelled_write_as_indeterminate_and_a_cancelled_read_as_failed(
+    node: Any,
+) -> None:
     node.script = [type(node.script[0])(silent=True)]
     events: list[Event] = []
     async with AsyncClient(node.address, timeout=60.0, history=events.append) as client:
@@ -299,7 +301,7 @@ asyncio.run(work())
 
 
 @pytest.mark.slow
-def test_event_loops_share_a_client_one_after_another_and_in_threads(node: Any) -> None:
+def test_one_client_works_from_consecutive_event_loops_and_from_loops_in_parallel_threads(node: Any) -> None:
     run_python(LOOPS, node.address)
     assert len(node.seen) == 40
 
@@ -383,7 +385,7 @@ def test_the_cli_has_garbage_collection_enabled_after_its_imports(node: Any) -> 
 
 
 @pytest.mark.slow
-def test_the_entry_points_module_exposes_the_click_group() -> None:
+def test_the_main_module_exposes_the_click_command_group() -> None:
     """Tools that list a program's commands and options look for its click group there."""
     code = "import sys, dkv.__main__; print(sys.modules[dkv.__main__.main.__module__].program.name)"
     assert run_python(code) == "program\n"

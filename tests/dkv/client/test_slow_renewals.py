@@ -70,14 +70,14 @@ def test_a_renewal_succeeds_through_a_second_request_if_the_first_is_reset(way):
 
 
 @pytest.mark.parametrize(("dead", "took_s"), [(1, 2.0), (2, 3.0), (3, 3.5)])
-def test_a_renewal_is_resent_to_the_leader_at_half_its_timeout_if_connections_are_dead(dead, took_s):
+def test_a_renewal_on_a_dead_connection_is_resent_to_the_leader_after_half_the_timeout(dead, took_s):
     connections = iter([math.inf] * dead + [0.01])
     trace, _ = renew("direct", lambda node, number: (next(connections), GRANT) if node == A else (0.01, REDIRECT))
     assert isinstance(trace.end, Done)
     assert trace.took_s == pytest.approx(took_s, abs=0.25)
 
 
-def test_a_renewal_goes_through_a_follower_at_half_its_timeout_if_the_leader_is_silent():
+def test_a_renewal_is_resent_through_a_follower_if_the_leader_does_not_answer():
     trace, asked = renew("direct", lambda node, number: (math.inf if node == A else 0.01, GRANT))
     assert isinstance(trace.end, Done)
     assert trace.took_s == pytest.approx(LEFT_S / 2, abs=0.15)
@@ -100,7 +100,7 @@ def test_the_next_key_renewal_avoids_a_group_leader_that_did_not_answer_the_last
     assert [round(trace.took_s) for trace in run.traces] == [LEFT_S / 2, 0]
 
 
-def test_a_short_locks_renewal_is_resent_many_times_behind_load_balancers():
+def test_an_unanswered_renewal_of_a_lock_with_a_short_ttl_is_resent_often_behind_a_load_balancer():
     _, asked = renew("forwarding nodes, or load balancers", lambda node, number: (math.inf, GRANT), left_s=0.66)
     assert len(asked) >= 10
 
@@ -176,7 +176,7 @@ def test_a_late_reply_to_an_older_renewal_does_not_shorten_the_lease():
         pytest.param([(3.0, Unreachable("No.")), (3.3, None)], [3.25, 5.25], id="retried"),
     ],
 )
-def test_the_interval_of_an_ephemeral_key_counts_from_the_start_of_the_last_renewal(ends, due):
+def test_the_next_renewal_of_an_ephemeral_key_is_scheduled_from_the_start_of_the_previous_renewal(ends, due):
     lease = _KeyLease(Registration("k", "v", TTL_S), 0.0, None, None)
     assert lease.next_at(1.5, None) == 2.0
     assert [lease.next_at(now, error) for now, error in ends] == due

@@ -43,7 +43,7 @@ def scene(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> It
         yield Scene(nodes, made)
 
 
-def test_a_silent_stream_is_replaced_by_an_accepted_standby(scene: Scene) -> None:
+def test_a_watch_switches_to_another_node_if_the_current_stream_goes_silent(scene: Scene) -> None:
     first, reading = scene.open(FAST_PINGS)
     standby = scene.nodes.next()
     assert standby.node != first.node
@@ -54,7 +54,7 @@ def test_a_silent_stream_is_replaced_by_an_accepted_standby(scene: Scene) -> Non
     first.wait_closed()
 
 
-def test_further_leaderless_pings_and_heartbeats_do_not_end_a_standby(scene: Scene) -> None:
+def test_watch_failover_continues_while_the_first_node_keeps_reporting_that_it_has_no_leader(scene: Scene) -> None:
     first, reading = scene.open(SLOW_PINGS)
     first.send(LEADERLESS)
     standby = scene.nodes.next()
@@ -65,7 +65,7 @@ def test_further_leaderless_pings_and_heartbeats_do_not_end_a_standby(scene: Sce
     assert reading.result(PATIENCE_S).val == "moved"
 
 
-def test_a_watch_stream_that_recovers_is_kept_and_its_standby_is_closed(scene: Scene) -> None:
+def test_watch_failover_is_abandoned_if_the_first_node_recovers(scene: Scene) -> None:
     first, reading = scene.open(SLOW_PINGS)
     first.send(LEADERLESS)
     standby = scene.nodes.next()
@@ -75,7 +75,7 @@ def test_a_watch_stream_that_recovers_is_kept_and_its_standby_is_closed(scene: S
     assert reading.result(PATIENCE_S).val == "stayed"
 
 
-def test_an_event_of_the_first_stream_is_not_repeated_by_a_standby(scene: Scene) -> None:
+def test_an_event_received_during_watch_failover_is_not_delivered_twice(scene: Scene) -> None:
     first, reading = scene.open(SLOW_PINGS)
     first.send(LEADERLESS)
     outdated = scene.nodes.next()
@@ -89,7 +89,7 @@ def test_an_event_of_the_first_stream_is_not_repeated_by_a_standby(scene: Scene)
     assert reading.result(PATIENCE_S).val == "two"
 
 
-def test_refused_standbys_leave_the_watch_and_its_current_stream_working(scene: Scene) -> None:
+def test_a_watch_keeps_the_current_stream_if_other_nodes_refuse_the_failover(scene: Scene) -> None:
     first, reading = scene.open(FAST_PINGS)
     for _ in range(3):
         scene.nodes.next().refuse(410, "COMPACTED")
@@ -97,7 +97,7 @@ def test_refused_standbys_leave_the_watch_and_its_current_stream_working(scene: 
     assert reading.result(PATIENCE_S).val == "stayed"
 
 
-def test_a_late_heartbeat_is_reported_as_trouble_while_a_standby_is_pending(
+def test_a_watch_reports_a_late_heartbeat_as_a_problem_until_the_failover_completes(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("dkv.client.watches.watching.HEARTBEATS_LATE", 0.02)
@@ -109,7 +109,7 @@ def test_a_late_heartbeat_is_reported_as_trouble_while_a_standby_is_pending(
     assert scene.watch.trouble is None
 
 
-def test_closing_a_watch_closes_its_standby(scene: Scene) -> None:
+def test_closing_a_watch_also_closes_the_connection_opened_for_failover(scene: Scene) -> None:
     scene.open(FAST_PINGS)
     standby = scene.nodes.next()
     scene.driver.leave(scene.watch)

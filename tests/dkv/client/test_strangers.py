@@ -52,7 +52,7 @@ def bound(found, seed=0):
         (("new; origin=own",) * 3, None),
     ],
 )
-def test_a_client_stays_with_its_own_cluster_and_switches_only_if_that_was_wiped(found, served_by):
+def test_a_client_switches_to_a_different_cluster_only_if_the_original_cluster_was_wiped(found, served_by):
     for seed in range(4):
         run = bound(found, seed)
         for number in range(12):
@@ -99,7 +99,7 @@ def test_a_new_connection_is_pinged_before_its_first_write(node, write, headers,
 
 @pytest.mark.parametrize("write", [blocking_set, async_set])
 @pytest.mark.parametrize("answer", [Answer(400, {}), Answer(cut_to=0)], ids=["in no cluster yet", "cut"])
-def test_no_write_follows_a_ping_that_names_no_cluster(node, write, answer):
+def test_the_client_sends_no_write_if_the_ping_reply_has_no_cluster_id(node, write, answer):
     node.script = [answer]
     with pytest.raises(Unreachable):
         write(node.address)

@@ -100,7 +100,7 @@ def test_a_transaction_is_sent_with_both_branches_and_returns_the_replies_of_one
     }
 
 
-def test_a_retried_transaction_has_a_definite_result_but_its_read_values_may_be_lost(node, connect):
+def test_a_transaction_retried_after_a_lost_reply_still_gets_a_definite_result(node, connect):
     failed = {"error": "No.", "code": "TXN_FAILED", "outcome": "not_applied", "failed": 1, "key": "b", "revision": 3}
     node.script = [Answer(cut_to=0), Answer(409, failed)]
     client = connect(node.address)
@@ -187,7 +187,7 @@ def test_dkv_txn_with_unparsable_arguments_exits_with_2_and_sends_nothing(node, 
         ("''", ""),
     ],
 )
-def test_a_txn_argument_value_is_taken_literally_except_for_enclosing_quotes(typed, stored):
+def test_a_value_in_a_dkv_txn_argument_is_taken_literally_except_for_enclosing_quotes(typed, stored):
     value = typed if stored is None else stored
     assert parse_action(f"set k {typed}") == Set("k", value)
     assert parse_action(f" set k {typed} 5 ") == Set("k", value, ttl=5)
@@ -202,7 +202,7 @@ def test_a_shell_quoted_txn_action_parses_to_the_original_key_and_value(key, val
 
 
 @pytest.mark.parametrize(("otherwise", "has_id"), [(Get("b"), False), (Delete("b"), True)])
-def test_a_transaction_has_an_id_only_if_a_branch_writes_and_is_retried_either_way(node, otherwise, has_id):
+def test_a_transaction_gets_an_idempotency_id_only_if_a_branch_writes(node, otherwise, has_id):
     node.script = [Answer(cut_to=0), Answer(body={"succeeded": True, "replies": [TEXT]})]
     with Client(node.address) as client:
         assert client.txn().then(Get("a")).otherwise(otherwise).commit().succeeded
@@ -210,7 +210,9 @@ def test_a_transaction_has_an_id_only_if_a_branch_writes_and_is_retried_either_w
 
 
 @pytest.mark.parametrize(("command", "shows_leader"), [(Get("a"), False), (Delete("a"), True)])
-def test_only_the_reply_to_a_transaction_that_writes_shows_who_leads(node, command, shows_leader):
+def test_the_client_learns_the_leader_from_a_writing_transaction_but_not_from_a_read_only_one(
+    node, command, shows_leader
+):
     node.script = [Answer(body={"succeeded": True, "replies": [TEXT]})]
     with Client(node.address) as client:
         client.txn().then(command).commit()

@@ -97,7 +97,7 @@ def test_a_new_leader_is_asked_directly_and_the_old_one_is_not_probed(is_sharded
     assert {(send.node, send.request.path) for send in cluster.run.sent} == {(B, "/")}
 
 
-def test_a_forwarded_retry_has_the_same_id_and_mark():
+def test_a_write_retried_through_a_follower_keeps_the_same_idempotency_id():
     cluster = Cluster(addresses=(B,))
     cluster.firewall = "drops all packets"
     cluster.run.call(SET)
@@ -107,7 +107,7 @@ def test_a_forwarded_retry_has_the_same_id_and_mark():
     assert len({(request.body, request.headers["X-DKV-Mark"]) for request in writes}) == 1
 
 
-def test_a_write_without_an_id_is_not_forwarded_after_it_may_have_been_applied():
+def test_a_write_without_an_idempotency_id_is_not_resent_via_a_follower_after_an_unknown_outcome():
     cluster = Cluster(addresses=(B,))
     cluster.firewall = "drops all packets"
     cluster.run.call(calls.put("k", "v", cas=None, ttl_s=None, id=""))

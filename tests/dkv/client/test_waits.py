@@ -95,7 +95,7 @@ def test_a_wait_with_a_timeout_of_zero_still_makes_one_full_attempt(kind):
 
 
 @pytest.mark.parametrize(("kind", "expected"), [("key", WaitTimeout), ("lock", Locked)])
-def test_a_wait_accepts_a_slow_nodes_last_reply_within_the_grace_period(kind, expected):
+def test_a_wait_still_accepts_a_reply_that_arrives_shortly_after_the_timeout(kind, expected):
     error, _ = wait_out(kind, 1, lambda send: (1.7, reply(*refusal(expected.code))))
     assert isinstance(error, expected)
 
@@ -190,7 +190,7 @@ def test_poll_and_sleep_intervals_grow_with_the_number_of_open_waits(count, poll
 
 @pytest.mark.parametrize("trouble", ["full", "hanging up"])
 @pytest.mark.parametrize("poll", [calls.wait("k", {}, 5), locks.ask("l", "me", 10, 5, "", "id")], ids=KINDS)
-def test_sets_still_go_directly_to_a_leader_at_which_waits_fail(poll, trouble):
+def test_failed_waits_at_the_leader_do_not_divert_writes_to_other_nodes(poll, trouble):
     def serve(send, trace, deliver):
         delay_s, outcome = 0.001, reply(SERVED) if send.node == A else reply(*refusal("NOT_LEADER", A))
         if send.is_long:
@@ -205,7 +205,7 @@ def test_sets_still_go_directly_to_a_leader_at_which_waits_fail(poll, trouble):
     assert all(isinstance(each.end, Done) and each.took_s < 0.01 for each in run.traces if each.call is not poll)
 
 
-def test_a_watch_refused_as_busy_excludes_no_node_and_its_queue_time_does_not_count():
+def test_a_watch_refused_as_busy_is_retried_without_blaming_the_node():
     run = Run(None)
     first, second = (Watching("", None, run.nodes, Retry(), run.rng, now=0, first_s=5) for _ in range(2))
     first.next_step(0)
@@ -217,7 +217,7 @@ def test_a_watch_refused_as_busy_excludes_no_node_and_its_queue_time_does_not_co
     assert isinstance(second.next_step(6), Wait)
 
 
-def test_a_queued_watch_chooses_a_node_again_after_another_watch_failed_at_its_node():
+def test_a_queued_watch_picks_a_node_again_if_another_watch_failed_at_the_same_node():
     run = Run(None, addresses=(A,))
     first, second = (Watching("", None, run.nodes, Retry(), run.rng, now=0, first_s=5) for _ in range(2))
     assert first.next_step(0).node == second.next_step(0).node
@@ -233,7 +233,7 @@ def test_a_queued_watch_chooses_a_node_again_after_another_watch_failed_at_its_n
 @pytest.mark.plain
 @pytest.mark.parametrize("flavour", [Client, AsyncClient])
 @pytest.mark.asyncio
-async def test_concurrent_connects_for_waits_are_limited_and_do_not_block_other_calls(node, flavour, monkeypatch):
+async def test_waits_open_only_a_few_connections_at_a_time_and_do_not_block_other_calls(node, flavour, monkeypatch):
     monkeypatch.setattr(pacing, "PERMITS", 3)
     monkeypatch.setattr("dkv.client.requests.steps.CONNECT_TIMEOUT_S", PATIENCE_S)
     dials, accepts, dial, start_connection = [], threading.Event(), pool_sync.dial, dialling_aio.start_connection
@@ -265,7 +265,7 @@ async def test_concurrent_connects_for_waits_are_limited_and_do_not_block_other_
 
 
 @pytest.mark.asyncio
-async def test_connect_permits_are_rate_limited_even_if_connects_finish_at_once():
+async def test_new_connections_are_rate_limited_even_if_connecting_takes_no_time():
     blocking, permits, began = pacing.Permits(), pacing.AsyncPermits(asyncio.get_running_loop()), time.monotonic()
     for _ in range(3 * pacing.PERMITS):
         with blocking.taken(PATIENCE_S):

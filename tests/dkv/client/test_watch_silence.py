@@ -63,7 +63,7 @@ def poll(watch: Watch) -> None:
         signal.setitimer(signal.ITIMER_REAL, *timer)
 
 
-def test_time_spent_outside_a_watch_read_is_not_reported_as_node_silence(node: Node) -> None:
+def test_a_watch_does_not_report_the_node_as_silent_while_the_program_is_not_reading(node: Node) -> None:
     address, accepted = node
     with Client(address, PATIENCE_S) as client, client.watch() as watch:
         poll(watch)
@@ -81,13 +81,13 @@ def poll_until_trouble(watch) -> None:
         time.sleep(LATE_S / 4)
 
 
-def test_short_reads_at_a_silent_node_report_trouble(node: Node) -> None:
+def test_a_watch_polled_with_short_timeouts_reports_a_silent_node(node: Node) -> None:
     with Client(node[0], PATIENCE_S) as client, client.watch() as watch:
         poll_until_trouble(watch)
         assert "has sent nothing" in str(watch.trouble)
 
 
-def test_short_reads_that_never_get_a_new_stream_report_trouble(node: Node) -> None:
+def test_a_watch_polled_with_short_timeouts_reports_a_problem_if_it_cannot_reconnect(node: Node) -> None:
     address, accepted = node
     with Client(address, PATIENCE_S) as client, client.watch() as watch:
         accepted.result().close()  # The node accepts no other connection.
@@ -110,7 +110,7 @@ async def test_a_blocked_event_loop_is_not_reported_as_node_silence(node: Node) 
 
 
 @pytest.mark.asyncio
-async def test_short_waits_at_a_silent_node_report_trouble(node: Node) -> None:
+async def test_an_async_watch_polled_with_short_timeouts_reports_a_silent_node(node: Node) -> None:
     async with AsyncClient(node[0], PATIENCE_S) as client, client.watch() as watch:
         for _ in range(POLLS_MAX):
             with suppress(TimeoutError):

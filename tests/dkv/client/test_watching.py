@@ -101,7 +101,7 @@ def test_a_watch_pauses_before_reconnecting_if_its_stream_ended_immediately() ->
     assert isinstance(watch.next_step(0.3), Connect)
 
 
-def test_a_watch_follows_a_history_elsewhere_redirect() -> None:
+def test_a_watch_follows_a_redirect_to_a_node_that_still_has_the_old_changes() -> None:
     watch = watching()
     watch.next_step(0.0)
     assert watch.refused(refusal(307, "HISTORY_ELSEWHERE", retryable=True, location="http://c:3/v1/watch"), 0.1) is None
@@ -110,7 +110,7 @@ def test_a_watch_follows_a_history_elsewhere_redirect() -> None:
     assert step.node == "c:3"
 
 
-def test_a_compacted_watch_raises_an_error_with_the_oldest_available_token() -> None:
+def test_a_watch_from_a_compacted_position_raises_an_error_with_the_oldest_available_position() -> None:
     watch = watching()
     watch.next_step(0.0)
     error = watch.refused(refusal(410, "COMPACTED"), 0.1)
@@ -194,7 +194,7 @@ def test_a_watch_raises_cluster_replaced_if_only_another_cluster_answers(
         assert within_s[0] <= now < within_s[1]
 
 
-def test_watch_trouble_is_set_by_persistent_failures_and_cleared_by_a_lasting_stream() -> None:
+def test_a_watch_reports_a_problem_after_repeated_failures_until_a_stream_stays_open() -> None:
     watch = watching()
     watch.next_step(0.0)
     watch.opened(0.0)
@@ -231,7 +231,7 @@ def test_a_heartbeat_is_overdue_after_one_and_a_half_intervals(header: str, late
     assert opened_watch(header).late_s == late_s
 
 
-def test_silence_counts_as_trouble_only_after_the_reader_has_observed_it() -> None:
+def test_a_watch_reports_a_silent_node_only_after_a_read_has_noticed_the_silence() -> None:
     watch = opened_watch()
     assert watch.trouble(100.0) is None
     watch.note_silence()
@@ -240,7 +240,7 @@ def test_silence_counts_as_trouble_only_after_the_reader_has_observed_it() -> No
     assert watch.trouble(100.0) is None
 
 
-def test_a_silence_is_trouble_until_another_stream_opens() -> None:
+def test_a_watch_keeps_reporting_a_silent_node_until_a_new_stream_opens() -> None:
     watch = opened_watch()
     watch.note_silence()
     watch.broke("timed out", 109.0)
@@ -252,7 +252,7 @@ def test_a_silence_is_trouble_until_another_stream_opens() -> None:
 
 @pytest.mark.parametrize("is_async", [False, True])
 @pytest.mark.parametrize("end", ["byte", "close"])
-def test_a_waiting_reader_reports_silence_until_data_arrives_or_the_watch_is_closed(
+def test_a_watch_stops_reporting_a_silent_node_when_data_arrives_or_the_watch_is_closed(
     monkeypatch, is_async: bool, end: str
 ) -> None:
     monkeypatch.setattr("dkv.client.watches.watching.HEARTBEATS_LATE", 0.001)
@@ -381,7 +381,7 @@ def test_closing_the_client_closes_its_sockets_even_if_the_node_never_shuts_down
             client_ended.set()
 
 
-def test_a_retained_watch_exception_does_not_keep_its_socket_open(node: ScriptedNode, monkeypatch) -> None:
+def test_keeping_the_exception_of_a_failed_watch_does_not_keep_the_socket_open(node: ScriptedNode, monkeypatch) -> None:
     sockets = []
     monkeypatch.setattr(
         "dkv.client.watches.watch_sync.dial", lambda *given: sockets.append(dial(*given)) or sockets[-1]

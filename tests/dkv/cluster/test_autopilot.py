@@ -73,7 +73,7 @@ def test_the_autopilot_changes_nothing_in_a_healthy_cluster() -> None:
         pytest.param(None, True, False, id="unknown to gossip"),
     ],
 )
-def test_a_learner_is_promoted_only_if_it_is_connected_and_stable_in_gossip(
+def test_a_learner_becomes_a_voter_only_if_it_is_connected_and_has_been_alive_long_enough(
     sighting: Sighting | None, linked: bool, promoted: bool
 ) -> None:
     others = [seen(A), seen(B), seen(C)]
@@ -91,7 +91,7 @@ def test_a_learner_is_promoted_only_if_it_is_connected_and_stable_in_gossip(
         pytest.param(seen(D, Status.LEFT), None, None, id="left"),
     ],
 )
-def test_a_member_with_a_stable_link_is_promoted_unless_it_leaves(
+def test_a_learner_with_a_stable_raft_link_becomes_a_voter_even_if_gossip_does_not_see_it(
     sighting: Sighting | None, down_at_s: int | None, promoted_at_s: int | None
 ) -> None:
     autopilot = Autopilot(STABLE_S, DAY_S)
@@ -105,7 +105,7 @@ def test_a_member_with_a_stable_link_is_promoted_unless_it_leaves(
     assert next(filter(is_promoted, range(10)), None) == promoted_at_s
 
 
-def test_the_autopilot_ignores_gossip_nodes_that_are_not_in_the_member_directory() -> None:
+def test_the_autopilot_ignores_gossip_nodes_that_are_not_cluster_members() -> None:
     assert evaluate(picture(sightings=[seen(A), seen(B), seen(C), seen(D), seen(E, Status.LEFT)])) == Evaluation(
         None, ()
     )
@@ -171,7 +171,7 @@ def test_any_contact_with_a_failed_member_restarts_its_removal_timer() -> None:
     assert autopilot.evaluate(gone, NOW + 2 * DAY_S + 1).change is not None
 
 
-def test_changes_run_one_at_a_time_and_a_failed_change_goes_to_the_back_of_the_queue() -> None:
+def test_a_failed_membership_change_is_retried_after_the_other_pending_changes() -> None:
     autopilot = Autopilot(STABLE_S, DAY_S)
     two = picture((A, B, D, E), (A, B))
     tried = []
@@ -184,7 +184,7 @@ def test_changes_run_one_at_a_time_and_a_failed_change_goes_to_the_back_of_the_q
     assert tried == [D, E, D, E]
 
 
-def test_a_decision_is_reported_again_if_it_lapses_and_becomes_necessary_again() -> None:
+def test_the_autopilot_reports_a_promotion_again_if_the_learner_disconnects_and_returns() -> None:
     autopilot = Autopilot(STABLE_S, DAY_S)
     assert autopilot.evaluate(picture((A, B, D), (A, B)), NOW).news
     autopilot.evaluate(picture((A, B, D), (A, B), dead=(D,)), NOW)
@@ -309,7 +309,7 @@ def sized(voters: int) -> Autopilot:
         pytest.param((A, B), (A, B), DAY_S, [Kind.REMOVE], id="it has no vote"),
     ],
 )
-def test_a_missing_member_of_a_sharded_cluster_is_removed_only_if_surplus_and_unneeded(
+def test_a_dead_node_of_a_sharded_cluster_is_removed_only_if_it_was_replaced_and_no_shard_needs_it(
     voters, replicas, missing_s, kinds
 ) -> None:
     now = picture(sorted({*voters, C}), voters, dead=[C])
@@ -349,7 +349,7 @@ def test_a_voter_with_any_sign_of_life_keeps_its_vote(sign) -> None:
     assert sized(3).evaluate(now, NOW).change is None
 
 
-def test_with_surplus_voters_the_voter_that_has_been_missing_longest_is_chosen() -> None:
+def test_the_voter_that_has_been_down_longest_is_dropped_first_if_there_are_too_many_voters() -> None:
     autopilot = sized(4)
     autopilot.evaluate(picture((A, B, C, D, E), dead=[E]), NOW)
     both = picture((A, B, C, D, E), dead=[D, E])

@@ -108,7 +108,7 @@ def test_the_gossip_agent_receives_the_configured_options_and_tags(agents: Agent
 
 
 @pytest.mark.asyncio
-async def test_a_new_node_advertises_its_cluster_id_once_it_has_joined(agents: Agents) -> None:
+async def test_a_new_node_announces_the_cluster_id_in_gossip_after_joining(agents: Agents) -> None:
     node = Node(agents)
     node.gossip_agent.belong("c1")
     assert agents.done == ["say c1"]
@@ -117,7 +117,7 @@ async def test_a_new_node_advertises_its_cluster_id_once_it_has_joined(agents: A
 
 
 @pytest.mark.asyncio
-async def test_a_node_that_loses_a_name_conflict_stops_its_agent_and_retries_starting_it(agents: Agents) -> None:
+async def test_a_node_restarts_the_gossip_agent_after_losing_a_name_conflict(agents: Agents) -> None:
     node = Node(agents, "c1")
     agents.refusals = [StartupError("the port is taken")]
     await node.lose_name()

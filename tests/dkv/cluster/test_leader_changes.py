@@ -14,14 +14,14 @@ def after_a_change():
     return LeaderChanges(lambda group: "n2")
 
 
-async def test_a_replaced_leader_ends_the_wait_and_leaves_the_task_uncancelled():
+async def test_waiting_for_the_leaders_reply_raises_leadership_lost_if_the_leader_changes():
     with pytest.raises(LeadershipLost, match="n1 was replaced"):
         await after_a_change().while_leading(1, "n1", asyncio.Event().wait())
 
     assert asyncio.current_task().cancelling() == 0
 
 
-async def test_a_reply_that_arrives_before_the_leader_change_causes_no_later_interrupt():
+async def test_a_leader_change_does_not_interrupt_a_task_that_already_has_the_reply():
     answer = asyncio.get_running_loop().create_future()
 
     def leader_of(group):
@@ -32,7 +32,7 @@ async def test_a_reply_that_arrives_before_the_leader_change_causes_no_later_int
     await asyncio.sleep(GRACE_S + CHECK_S)
 
 
-async def test_a_cancellation_together_with_the_interrupt_is_not_swallowed():
+async def test_a_task_cancellation_is_not_lost_if_it_coincides_with_a_leader_change():
     async def cancelled_twice():
         try:
             await asyncio.Event().wait()

@@ -19,7 +19,7 @@ from tests.dkv.membership_stage import N1, N2, N3, N4, Cluster, member
 
 
 @pytest.mark.asyncio
-async def test_a_joining_node_is_added_to_the_directory_and_then_promoted_to_voter(cluster: Cluster) -> None:
+async def test_a_joining_node_is_added_to_the_member_list_and_then_promoted_to_voter(cluster: Cluster) -> None:
     cluster.alive(N4)
     answer = await cluster.join(N4)
     assert (answer.cluster, answer.founder, answer.leader) == ("c1", N1.identity, N1.identity)
@@ -48,7 +48,7 @@ async def test_a_repeated_join_only_updates_the_members_addresses(cluster: Clust
 
 
 @pytest.mark.asyncio
-async def test_a_wiped_node_replaces_its_former_identity(cluster: Cluster) -> None:
+async def test_a_node_that_rejoins_with_wiped_data_replaces_the_old_member_of_the_same_name(cluster: Cluster) -> None:
     wiped = member(3, "0000000b")
     with pytest.raises(MembershipRefused, match="n3 is alive"):
         await cluster.join(wiped)
@@ -79,7 +79,9 @@ async def test_a_follower_redirects_join_and_remove_requests_to_the_leader(clust
 
 
 @pytest.mark.asyncio
-async def test_removal_drops_the_member_from_the_voters_and_then_from_the_directory(cluster: Cluster) -> None:
+async def test_removing_a_node_first_takes_away_the_vote_and_then_deletes_it_from_the_member_list(
+    cluster: Cluster,
+) -> None:
     await cluster.membership.remove("n3", cluster.inside.soon())
     assert cluster.replica.changes == [f"remove {N3.identity}"]
     assert cluster.names() == ["n1", "n2"]
@@ -89,7 +91,7 @@ async def test_removal_drops_the_member_from_the_voters_and_then_from_the_direct
 
 
 @pytest.mark.asyncio
-async def test_a_removal_that_fails_after_the_voter_change_has_an_unknown_outcome(cluster: Cluster) -> None:
+async def test_a_node_removal_that_fails_halfway_has_an_unknown_outcome(cluster: Cluster) -> None:
     cluster.replica.refusal = Busy("The queue is full. Nothing was changed.")
     with pytest.raises(Busy, match=r"The queue is full\. The removal of n3") as failure:
         await cluster.membership.remove("n3", cluster.inside.soon())
@@ -109,7 +111,7 @@ async def test_a_removed_members_address_is_dropped_after_the_retention_time(
 
 
 @pytest.mark.asyncio
-async def test_a_closed_membership_ignores_late_timers_and_gossip_changes(cluster: Cluster) -> None:
+async def test_late_timers_and_gossip_changes_are_ignored_after_shutdown(cluster: Cluster) -> None:
     """Timers that ring while a node stops leave a traceback in the log of one that only left."""
     await cluster.join(N4)
     cluster.membership.close()
@@ -136,7 +138,7 @@ async def test_the_leader_does_not_remove_itself(cluster: Cluster) -> None:
 
 
 @pytest.mark.asyncio
-async def test_removal_below_a_live_majority_is_refused(cluster: Cluster) -> None:
+async def test_removing_a_node_is_refused_if_no_live_majority_would_remain(cluster: Cluster) -> None:
     cluster.links.up.discard(N3.identity)
     with pytest.raises(MembershipRefused, match="only 1 are"):
         await cluster.membership.remove("n2", cluster.inside.soon())
@@ -145,7 +147,9 @@ async def test_removal_below_a_live_majority_is_refused(cluster: Cluster) -> Non
 
 
 @pytest.mark.asyncio
-async def test_a_member_is_dialled_at_its_gossip_address_while_gossip_reports_it_alive(cluster: Cluster) -> None:
+async def test_the_address_from_gossip_is_used_for_a_member_only_while_gossip_reports_it_alive(
+    cluster: Cluster,
+) -> None:
     moved = MemberInfo(N3.identity, "n3", "127.0.0.1:1", "127.0.0.1:2")
     for stranger in ("", "c2"):
         cluster.gossip.see(moved, cluster=stranger)
@@ -162,7 +166,9 @@ async def test_a_member_is_dialled_at_its_gossip_address_while_gossip_reports_it
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("status", [Status.ALIVE, Status.FAILED])
-async def test_an_unlisted_node_is_dialled_only_while_it_has_passed_the_handshake(cluster, monkeypatch, status):
+async def test_a_non_member_is_connected_to_only_while_it_has_an_authenticated_incoming_connection(
+    cluster, monkeypatch, status
+):
     monkeypatch.setattr(membership_module, "LINKS_CHECK_S", 0.001)
     cluster.membership.caught_up()
     cluster.gossip.see(N4, status)
@@ -201,7 +207,9 @@ async def test_a_leader_transfers_leadership_before_it_leaves(cluster: Cluster) 
 
 
 @pytest.mark.asyncio
-async def test_leave_fails_without_live_peers_as_the_last_voter_or_without_a_leader(cluster: Cluster) -> None:
+async def test_a_node_cannot_leave_if_it_has_no_live_peers_is_the_last_voter_or_knows_no_leader(
+    cluster: Cluster,
+) -> None:
     cluster.links.up.clear()
     with pytest.raises(MembershipRefused, match="bring the others back"):
         await cluster.membership.leave(cluster.inside.soon())
@@ -267,7 +275,7 @@ async def test_a_member_that_lost_its_data_is_contacted_by_gossip_until_it_reapp
         (member(3, "0000000b"), Status.FAILED, []),
     ],
 )
-async def test_a_member_failed_in_gossip_is_contacted_when_its_raft_link_comes_up(
+async def test_gossip_contacts_a_failed_member_again_when_the_raft_link_to_it_comes_up(
     cluster: Cluster, seen: MemberInfo, status: Status, called: list[str]
 ) -> None:
     cluster.gossip.see(seen, status)
@@ -277,7 +285,7 @@ async def test_a_member_failed_in_gossip_is_contacted_when_its_raft_link_comes_u
 
 
 @pytest.mark.asyncio
-async def test_a_founder_persists_that_it_is_not_alone_before_admitting_the_first_member(inside: Any) -> None:
+async def test_the_first_node_records_on_disk_that_it_has_peers_before_admitting_a_second_node(inside: Any) -> None:
     written: list[bool] = []
     cluster = Cluster(inside, record_not_alone=lambda: written.append(cluster.membership.is_alone))
     await cluster.membership.write_me(inside.soon())
@@ -291,7 +299,7 @@ async def test_a_founder_persists_that_it_is_not_alone_before_admitting_the_firs
 
 
 @pytest.mark.asyncio
-async def test_a_founder_about_to_join_another_cluster_refuses_joins(inside: Any) -> None:
+async def test_a_single_node_cluster_refuses_joins_while_it_is_about_to_join_another_cluster(inside: Any) -> None:
     cluster = Cluster(inside, record_not_alone=lambda: None)
     assert cluster.membership.give_way()
     with pytest.raises(NotReady, match="about to join another cluster"):
@@ -362,7 +370,7 @@ async def test_a_member_that_left_gossip_is_removed_at_once_and_the_reason_is_re
 
 
 @pytest.mark.asyncio
-async def test_a_failed_member_stays_a_voter_until_removed_and_is_then_forced_out_of_gossip(cluster: Cluster) -> None:
+async def test_a_failed_member_stays_a_voter_until_it_is_explicitly_removed(cluster: Cluster) -> None:
     cluster.links.up.discard(N3.identity)
     cluster.gossip.see(N3, Status.FAILED)
     cluster.membership.on_gossip_change()
@@ -375,7 +383,7 @@ async def test_a_failed_member_stays_a_voter_until_removed_and_is_then_forced_ou
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize(("incarnation", "gone"), [(N3.identity, ["n3"]), ("n3.0000beef", [])])
-async def test_a_member_removed_while_alive_is_forced_out_of_gossip_once_it_fails(cluster, incarnation, gone) -> None:
+async def test_a_removed_member_is_dropped_from_gossip_once_it_stops_responding(cluster, incarnation, gone) -> None:
     cluster.gossip.see(N3)
     cluster.membership.on_gossip_change()
     await cluster.membership.remove("n3", cluster.inside.soon())
@@ -387,7 +395,7 @@ async def test_a_member_removed_while_alive_is_forced_out_of_gossip_once_it_fail
 
 
 @pytest.mark.asyncio
-async def test_a_member_removed_by_another_node_is_forced_out_of_gossip_once_it_fails(cluster) -> None:
+async def test_a_member_removed_by_another_node_is_dropped_from_gossip_once_it_stops_responding(cluster) -> None:
     cluster.gossip.see(N3)
     cluster.membership.on_gossip_change()
     await cluster.membership._store.write([Command(Op.DELETE, key_of(N3.identity))], deadline=cluster.inside.soon())
@@ -445,7 +453,7 @@ async def test_a_leader_whose_disk_is_nearly_full_hands_over_to_a_voter_with_fre
 
 
 @pytest.mark.asyncio
-async def test_an_older_member_blocks_the_feature_upgrade_and_older_nodes_cannot_join_after_it(
+async def test_the_cluster_enables_new_features_only_when_no_member_runs_an_older_version(
     cluster: Cluster,
 ) -> None:
     machine = cluster.replica.machine
@@ -466,7 +474,7 @@ async def test_an_older_member_blocks_the_feature_upgrade_and_older_nodes_cannot
 
 
 @pytest.mark.asyncio
-async def test_a_stale_copy_at_a_moved_members_old_address_is_neither_dialled_nor_admitted(cluster: Cluster) -> None:
+async def test_an_outdated_copy_of_a_node_cannot_rejoin_after_the_node_has_changed_address(cluster: Cluster) -> None:
     moved = MemberInfo(N3.identity, N3.name, "127.0.0.9:1", "127.0.0.9:2")
     cluster.membership.caught_up()
     cluster.gossip.see_moved(moved, 1)

@@ -36,16 +36,16 @@ def after_move_to_b():
     return moves
 
 
-def test_a_directory_counts_each_change_of_its_raft_address_once(directory):
+def test_a_data_directory_counts_each_change_of_the_nodes_raft_address_once(directory):
     assert [start_at(directory, me).own_count for me in (A, B, B, C, A, A)] == [0, 1, 1, 2, 3, 3]
 
 
-def test_a_move_that_was_not_saved_is_not_counted(directory):
+def test_an_address_change_is_not_counted_unless_it_was_saved(directory):
     assert load_moves(directory, B).own_count == 1
     assert start_at(directory, A).own_count == 0
 
 
-def test_a_corrupt_byte_in_the_moves_file_makes_the_move_count_unknown(directory, tmp_path):
+def test_a_corrupt_byte_in_the_saved_file_makes_the_count_of_address_changes_unknown(directory, tmp_path):
     start_at(directory, B)
     whole = (tmp_path / MOVES_FILE).read_bytes()
     for place in range(len(whole)):
@@ -60,7 +60,7 @@ def test_a_corrupt_byte_in_the_moves_file_makes_the_move_count_unknown(directory
     ("recorded", "count"),
     [([], 0), ([Move("b:1", "b:2", 2), Move("b:1", "b:2", 1)], 2), ([Move("a:1", "a:2", 2)], 3)],
 )
-def test_a_lost_move_count_stays_unknown_until_it_is_recovered_from_the_peers(tmp_path, recorded, count):
+def test_a_lost_count_of_address_changes_stays_unknown_until_a_peer_supplies_it(tmp_path, recorded, count):
     assert [start_at(tmp_path, B).own_count for _ in range(2)] == [None, None]
     moves = start_at(tmp_path, B)
     moves.on_change = lambda: (tmp_path / MOVES_FILE).write_bytes(moves.encode())
@@ -68,7 +68,7 @@ def test_a_lost_move_count_stays_unknown_until_it_is_recovered_from_the_peers(tm
     assert start_at(tmp_path, C).own_count == count + 1
 
 
-def test_a_move_count_that_cannot_be_saved_is_not_announced(directory):
+def test_a_count_of_address_changes_is_not_announced_if_it_cannot_be_saved(directory):
     moves = load_moves(directory, B)
     save_own_move(directory / "missing", moves, OS_FILES)
     assert moves.own_count is None
@@ -85,11 +85,11 @@ def test_a_move_count_that_cannot_be_saved_is_not_announced(directory):
         pytest.param(seen(A, None), False, id="an older version"),
     ],
 )
-def test_a_moved_member_is_accepted_at_another_address_only_with_a_higher_move_count(process, is_left_behind):
+def test_a_member_is_accepted_at_a_new_address_only_if_it_reports_a_more_recent_address_change(process, is_left_behind):
     assert after_move_to_b().is_left_behind(process) is is_left_behind
 
 
-def test_a_duplicate_that_the_cluster_has_not_accepted_does_not_lock_out_its_original():
+def test_a_copy_of_a_node_at_another_address_does_not_lock_out_the_original_before_it_is_accepted():
     moves = new_moves(ME)
     moves.follow([ME, A], [seen(B, 1)])
     assert not moves.is_left_behind(seen(A, 0))
@@ -107,13 +107,13 @@ def test_a_duplicate_that_the_cluster_has_not_accepted_does_not_lock_out_its_ori
         pytest.param([], [seen(B, 1)], None, id="the member was removed"),
     ],
 )
-def test_the_recorded_move_of_a_member_follows_its_directory_entry(rows, gossip, recorded):
+def test_the_recorded_address_change_of_a_peer_is_kept_in_step_with_the_member_list(rows, gossip, recorded):
     moves = after_move_to_b()
     moves.follow([ME, *rows], gossip)
     assert moves.last_of(B.identity) == recorded
 
 
-def test_recorded_peer_moves_and_the_nodes_own_move_count_survive_a_restart(tmp_path):
+def test_recorded_address_changes_survive_a_restart(tmp_path):
     (tmp_path / MOVES_FILE).write_bytes(after_move_to_b().encode())
     restarted = load_moves(tmp_path, ME)
     assert (restarted.own_count, restarted.moved_peers()) == (0, [B])

@@ -90,7 +90,7 @@ def theirs(*members: Listed, node: str = "n2", cluster: str = OLD) -> Nodes:
         ),
     ],
 )
-def test_judge_picks_the_expected_step_and_reason_when_two_clusters_meet(
+def test_a_cluster_that_meets_another_cluster_decides_whether_to_join_it_and_gives_a_reason(
     ours: Ours, answer: Nodes, step: Step, says: str
 ) -> None:
     judgement = judge(ours, answer)
@@ -109,7 +109,7 @@ NAMES = st.sets(st.sampled_from(["n1", "n2", "n3"]), min_size=1)
     new=st.tuples(st.booleans(), st.booleans()),
     reachable=st.booleans(),
 )
-def test_of_two_clusters_only_a_single_node_cluster_joins_the_other_and_never_both(
+def test_when_two_clusters_meet_only_a_single_node_cluster_joins_the_other(
     members: Any, me: Any, founded: Any, new: Any, reachable: bool
 ) -> None:
     """Each side looks at the other through the eyes of any of its members, and all addresses are the same."""

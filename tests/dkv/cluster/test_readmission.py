@@ -67,7 +67,7 @@ def test_a_node_keeps_its_identity_if_only_a_replica_that_moved_away_is_damaged(
     assert judge(ME._replace(damaged_group=damaged_group), nodes(), [told], Others()).step is step
 
 
-def test_a_damaged_node_stops_if_its_name_now_belongs_to_another_incarnation():
+def test_a_damaged_node_stops_if_another_node_has_taken_over_the_name():
     assert judge(Former("n1", "n1.ffffffff", CLUSTER), nodes(), [], Others()).step is Step.STOP
 
 

@@ -30,7 +30,7 @@ def lone(cluster, writes=0, yields_to=""):
         pytest.param(0, [Rival(A, False)], "", id="a starting node may be alone"),
     ],
 )
-def test_a_restored_node_yields_to_the_original_or_a_larger_more_written_or_older_cluster(writes, rivals, yields_to):
+def test_a_restored_node_stops_serving_if_it_finds_the_original_or_a_higher_priority_cluster(writes, rivals, yields_to):
     rule = YieldRule(B)
     rule.decide(writes, rivals, 0)
     assert rule.yields_to == yields_to
@@ -47,7 +47,7 @@ def test_a_restored_node_resumes_serving_once_the_original_cluster_has_long_been
 
 @pytest.mark.parametrize("cluster", [ORIGINAL, C])
 @pytest.mark.parametrize("others", [[], [lone(A)]], ids=["alone", "beside a lone node"])
-def test_a_node_keeps_yielding_to_a_cluster_whose_only_answering_node_is_starting(cluster, others):
+def test_a_restored_node_does_not_resume_serving_while_a_node_of_the_preferred_cluster_is_starting(cluster, others):
     rule = YieldRule(B)
     rule.decide(9, [Rival(cluster, True)], 0)
     rule.decide(9, [Rival(cluster, False), *others], 1000)
@@ -57,14 +57,14 @@ def test_a_node_keeps_yielding_to_a_cluster_whose_only_answering_node_is_startin
 
 @pytest.mark.parametrize("rival", [Rival(ORIGINAL, True), Rival(C, True), lone(C, 1)])
 @pytest.mark.parametrize("older_ones", [[], [A]])
-def test_a_restored_node_decides_again_once_the_cluster_it_yielded_to_is_gone(rival, older_ones):
+def test_a_restored_node_reconsiders_whether_to_serve_once_the_preferred_cluster_is_gone(rival, older_ones):
     rule = YieldRule(B)
     rule.decide(0, [rival], 0)
     rule.decide(0, [lone(each, 0, rival.cluster) for each in older_ones], 1, is_gone=True)
     assert rule.yields_to == (A if older_ones else "")
 
 
-def test_a_restored_node_keeps_yielding_while_the_chosen_restored_node_is_down():
+def test_a_restored_node_does_not_resume_serving_while_the_preferred_restored_node_is_down():
     rule = YieldRule(B)
     rule.decide(0, [lone(A)], 0)
     rule.decide(0, [lone(C, 0, A)], 1000)

@@ -55,7 +55,7 @@ def names(directory: Path) -> set[str]:
     return {path.name for path in directory.iterdir()}
 
 
-def test_setting_data_aside_completes_after_a_kill_at_any_file_operation(data_dir: Path) -> None:
+def test_moving_old_data_into_a_subfolder_completes_after_a_kill_at_any_file_operation(data_dir: Path) -> None:
     lives = 0
     while (data_dir / PLAN).exists():
         try:
@@ -82,7 +82,7 @@ def in_the_way(data_dir: Path) -> None:
 
 
 @pytest.mark.parametrize(("trouble", "says"), [(damaged, "Nothing was changed"), (in_the_way, "cannot be moved")])
-def test_a_set_aside_that_cannot_proceed_reports_why_and_leaves_the_data_in_place(
+def test_old_data_stays_in_place_and_the_error_says_why_if_it_cannot_be_moved_to_a_subfolder(
     data_dir: Path, trouble: Callable[[Path], None], says: str
 ) -> None:
     trouble(data_dir)
@@ -98,7 +98,7 @@ def set_damage_aside(data_dir: Path, number: int, files: OsFiles) -> None:
     set_aside.finish(data_dir, files)
 
 
-def test_damaged_set_aside_folders_are_limited_and_undamaged_ones_are_never_deleted(data_dir: Path) -> None:
+def test_old_folders_of_damaged_data_are_deleted_but_folders_of_intact_data_are_kept(data_dir: Path) -> None:
     class Full(OsFiles):
         def free_bytes(self, directory: Path) -> int:
             return 0
@@ -115,7 +115,7 @@ def test_damaged_set_aside_folders_are_limited_and_undamaged_ones_are_never_dele
     }
 
 
-def test_disk_full_advice_suggests_deleting_only_damaged_set_aside_folders(
+def test_the_disk_full_error_suggests_deleting_only_folders_of_damaged_data(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for plan in (PLANNED, replace(PLANNED, identity="n1.00000001", damage="a bad block")):

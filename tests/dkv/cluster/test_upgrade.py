@@ -58,7 +58,7 @@ def test_the_current_version_supports_the_latest_feature_level():
         ([seen("n2"), seen("n3"), seen("n4", "0.1.0")], {}),
     ],
 )
-def test_lagging_reports_which_members_block_a_feature_upgrade(others, why):
+def test_members_with_an_old_or_unknown_version_are_reported_as_blocking_a_feature_upgrade(others, why):
     assert lagging(MEMBERS[0], MEMBERS, others) == why
 
 
@@ -73,7 +73,7 @@ class Machine:
     feature_level = 1
 
 
-def test_the_log_format_is_upgraded_once_with_the_level_and_retried_after_a_full_disk():
+def test_a_log_format_upgrade_that_fails_on_a_full_disk_is_retried_until_it_succeeds():
     raised, outcomes = [], [DiskFull("full"), None]
 
     def background(work, done):

@@ -50,7 +50,7 @@ def test_a_faulty_clock_shows_the_expected_times_after_a_jump_and_rate_change(ju
     ("jump_s", "rate", "ahead_s", "real_s"),
     [(0.0, 1.0, 2.0, 2.0), (0.0, 4.0, 2.0, 0.5), (0.0, 0.5, 2.0, 4.0), (7.0, 2.0, 2.0, 1.0), (-6.0, 2.0, 2.0, 4.0)],
 )
-def test_until_converts_a_faulty_clock_deadline_into_real_sleep_time(jump_s, rate, ahead_s, real_s):
+def test_a_deadline_on_a_faulty_clock_is_converted_to_the_real_time_to_sleep(jump_s, rate, ahead_s, real_s):
     hand = Hand()
     clock = FaultyClock(hand)
     clock.drift(jump_s, rate)
@@ -103,7 +103,7 @@ def test_the_faulty_wall_clock_can_jump_backwards_and_is_correct_again_when_heal
     assert (wall.now(), wall.offset_s, wall.rate) == (5010.0, 0.0, 1.0)
 
 
-def test_a_fault_document_sets_both_clocks_and_notifies_listeners():
+def test_a_clock_fault_changes_the_monotonic_and_wall_clocks_and_notifies_listeners():
     hand, wall, told = Hand(), Hand(50.0), []
     faults = ClockFaults(hand, wall.now)
     faults.on_change.append(lambda: told.append(faults.monotonic.now()))
@@ -142,13 +142,13 @@ def test_an_invalid_clock_fault_is_refused_and_changes_nothing(document, sentenc
     assert faults.status()["monotonic"]["rate"] == 1.0
 
 
-def test_until_on_the_real_clock_returns_the_remaining_time_or_zero():
+def test_the_time_until_a_deadline_on_the_real_clock_is_never_negative():
     clock = MonotonicClock()
     assert clock.until(clock.now() - 1) == 0.0
     assert 0 < clock.until(clock.now() + 100) <= 100
 
 
-def test_until_its_first_fault_the_clock_runs_no_interpreted_code():
+def test_reading_the_clock_runs_no_python_code_before_a_fault_is_injected():
     faults, frames = ClockFaults(), []
     faults.heal()
     sys.setprofile(lambda frame, event, _: event == "call" and frames.append(frame.f_code.co_name))
@@ -159,7 +159,7 @@ def test_until_its_first_fault_the_clock_runs_no_interpreted_code():
     assert frames == []
 
 
-def test_a_saved_reference_to_now_reflects_a_later_clock_fault():
+def test_a_saved_reference_to_the_now_method_reflects_a_later_clock_fault():
     clock = FaultyClock(Hand())
     now = clock.now
     clock.drift(10.0, 1.0)

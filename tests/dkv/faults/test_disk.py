@@ -27,14 +27,14 @@ HEALTHY = {"full": False, "io_error": False, "fsync_delay_s": 0.0, "volatile": F
         ({"torn": True}, 'requires "volatile"'),
     ],
 )
-def test_an_invalid_disk_fault_document_is_refused_and_changes_nothing(faults, document, complaint):
+def test_invalid_disk_fault_settings_are_refused_and_change_nothing(faults, document, complaint):
     faults.disk.set({"full": True})
     with pytest.raises(ValueError, match=complaint):
         faults.disk.set(document)
     assert faults.disk.status() == {**HEALTHY, "full": True}
 
 
-def test_each_disk_fault_document_replaces_the_previous_one(faults):
+def test_new_disk_fault_settings_replace_all_previous_settings(faults):
     assert faults.disk.status() == HEALTHY
     faults.disk.set({"volatile": True, "torn": True, "fsync_delay_s": 1})
     assert faults.disk.status() == {**HEALTHY, "volatile": True, "torn": True, "fsync_delay_s": 1.0}
@@ -101,7 +101,7 @@ def test_each_disk_fault_fails_exactly_the_expected_file_operations(faults, tmp_
         file.close()
 
 
-def test_free_bytes_reflects_the_full_and_free_bytes_faults(faults, tmp_path):
+def test_the_reported_free_space_reflects_injected_disk_space_faults(faults, tmp_path):
     assert faults.disk.files.free_bytes(tmp_path) > 0
     faults.disk.set({"full": True})
     assert faults.disk.files.free_bytes(tmp_path) == 0
@@ -190,7 +190,7 @@ def test_flushing_the_faulty_disk_persists_all_pending_writes_and_renames(faults
     assert faults.disk.open_files == set()
 
 
-def test_file_names_can_be_reused_on_a_volatile_disk(faults, tmp_path):
+def test_file_names_can_be_reused_while_the_disk_keeps_unflushed_changes_in_memory(faults, tmp_path):
     files = faults.disk.files
     faults.disk.set({"volatile": True})
     for content in (b"one", b"two", b"three"):

@@ -94,7 +94,7 @@ def test_a_slow_disk_delays_every_commit(storage, faults):
     assert faults.slept == [0.5, 0.5]
 
 
-def test_each_kind_of_commit_hits_its_own_crash_points(storage, faults):
+def test_each_kind_of_log_commit_passes_the_matching_crash_injection_points(storage, faults):
     def passed():
         before = faults.points.hits()
         storage.commit()

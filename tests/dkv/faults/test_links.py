@@ -38,7 +38,7 @@ def links():
     return LinkFaults(random.Random(0), Hand())
 
 
-def test_rules_are_replaced_as_a_whole_and_shown_as_given():
+def test_new_link_fault_rules_replace_all_previous_rules():
     faults = links()
     faults.set({"n2": {"send": {"cut": True}, "receive": {"delay_s": 0.5}}, "n3": {}})
     assert faults.status() == {"n2": {"send": {"cut": True}, "receive": {"delay_s": 0.5}}, "n3": {}}
@@ -70,7 +70,7 @@ def test_an_invalid_link_rule_is_refused_and_changes_nothing(document, sentence)
     assert faults.status() == {"n2": {"send": {"cut": True}}}
 
 
-def test_per_message_rules_are_shown_as_given_and_unknown_message_names_are_refused():
+def test_a_fault_rule_for_an_unknown_message_type_is_refused():
     faults = LinkFaults(random.Random(0), Hand(), names=("Vote", "AppendReply"))
     rule = {"n2": {"send": {"delay_s": 0.5, "messages": {"Vote": {"duplicate": 1.0}}}}}
     faults.set(rule)
@@ -80,12 +80,12 @@ def test_per_message_rules_are_shown_as_given_and_unknown_message_names_are_refu
 
 
 @pytest.mark.parametrize(("identity", "name"), [("n1.3f9a2c1b", "n1"), ("n1", "n1"), ("a-b_c.0", "a-b_c")])
-def test_name_in_extracts_the_node_name_from_an_identity(identity, name):
+def test_the_node_name_is_extracted_from_a_full_node_identity(identity, name):
     assert name_in(identity) == name
 
 
 @pytest.mark.asyncio
-async def test_shapers_follow_the_rules_of_their_peer_and_direction():
+async def test_link_faults_apply_only_to_the_configured_peer_and_direction():
     faults = links()
     out, back = faults.shaper("n2", Direction.SEND), faults.shaper("n2", Direction.RECEIVE)
     notes = []
@@ -105,7 +105,7 @@ async def test_shapers_follow_the_rules_of_their_peer_and_direction():
 
 
 @pytest.mark.asyncio
-async def test_a_shaper_delivers_a_delayed_message_when_it_is_due():
+async def test_a_delayed_message_is_delivered_when_the_delay_has_passed():
     faults = LinkFaults(random.Random(0))
     faults.set({"n2": {"send": {"delay_s": 0.02}}})
     shaper, came = faults.shaper("n2", Direction.SEND), asyncio.Event()
@@ -119,7 +119,7 @@ async def test_a_shaper_delivers_a_delayed_message_when_it_is_due():
 
 
 @pytest.mark.asyncio
-async def test_passage_waits_until_neither_direction_of_the_link_is_cut():
+async def test_a_request_to_a_peer_waits_until_both_directions_of_the_link_work():
     faults = links()
     await faults.passage("n2")
     faults.set({"n2": {"receive": {"cut": True}}})
@@ -149,7 +149,7 @@ def test_a_listener_is_not_notified_of_rule_changes_after_it_is_unregistered():
     assert told == ["first"]
 
 
-def test_a_connection_abandoned_during_a_cut_is_closed_when_the_link_heals():
+def test_a_connection_abandoned_while_the_link_is_cut_is_closed_when_the_link_heals():
     faults = links()
     faults.set({"n2": {"send": {"cut": True}}, "n3": {"send": {"cut": True}}})
     two, three = Grave(), Grave()
@@ -198,20 +198,20 @@ def drained(sorter, now=0.0):
         (Course(loss=1.0, messages={"vote": STRAIGHT}), []),
     ],
 )  # fmt: skip
-def test_the_sorter_delivers_each_message_type_according_to_its_rule(course, comes):
+def test_each_message_type_is_delivered_according_to_the_fault_rule_for_that_type(course, comes):
     sorter = Sorter(random.Random(0), course)
     assert sorter.is_straight == (course == Course())
     sent(sorter, "vote", "append", "ping")
     assert sorted(drained(sorter)) == sorted(comes)
 
 
-def test_fault_effects_are_counted_separately_for_per_message_rules():
+def test_injected_faults_are_counted_separately_for_each_message_type_rule():
     sorter = Sorter(random.Random(0), Course(duplicate=1.0, messages={"vote": Shape(loss=1.0)}))
     sent(sorter, "vote", "append")
     assert sorter.effects == {"doubled": 1, "vote lost": 1}
 
 
-def test_removing_a_per_message_rule_releases_only_the_messages_that_it_held():
+def test_removing_the_fault_rule_for_one_message_type_releases_only_messages_of_that_type():
     sorter = Sorter(random.Random(0), Course(messages={"vote": Shape(cut=True), "append": Shape(delay_s=60.0)}))
     sent(sorter, "vote", "append", "ping")
     assert list(sorter.take_due(0.0)) == ["ping"]
@@ -224,7 +224,7 @@ def test_removing_a_per_message_rule_releases_only_the_messages_that_it_held():
     assert sorter.waiting_bytes == 0
 
 
-def test_a_message_released_from_its_own_rule_still_obeys_the_rule_for_the_whole_link():
+def test_a_cut_link_still_holds_a_message_after_the_rule_for_that_message_type_is_removed():
     sorter = Sorter(random.Random(0), Course(messages={"vote": Shape(cut=True)}))
     sent(sorter, "vote")
     sorter.reshape(Course(cut=True), 1.0)
@@ -234,7 +234,7 @@ def test_a_message_released_from_its_own_rule_still_obeys_the_rule_for_the_whole
     assert list(sorter.take_due(4.0)) == ["vote", "vote"]
 
 
-def test_a_cleared_sorter_delivers_nothing():
+def test_held_messages_are_never_delivered_after_the_queue_is_cleared():
     sorter = Sorter(random.Random(0), Course(messages={"vote": Shape(cut=True)}))
     sent(sorter, "vote", "append")
     sorter.clear()
@@ -245,7 +245,7 @@ def test_a_cleared_sorter_delivers_nothing():
 @pytest.mark.parametrize(
     ("rule", "expected_s"), [({"rate_bytes_s": 1000}, 2), ({"rate_bytes_s": 10}, 5), ({"loss": 1}, 5), ({}, 0)]
 )
-def test_http_requests_share_a_faulty_link_until_it_is_healed(rule, expected_s):
+def test_http_requests_share_the_bandwidth_of_a_throttled_link_until_it_is_healed(rule, expected_s):
     async def crossing_s():
         loop = asyncio.get_running_loop()
         faults = links()

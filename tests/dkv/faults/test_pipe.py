@@ -95,7 +95,7 @@ def test_the_kind_of_a_message_determines_which_faults_apply_to_it(kind, worst, 
     assert len(drained(pipe)) == arrives
 
 
-def test_a_cut_holds_all_messages_and_healing_delivers_them_in_order():
+def test_a_cut_link_holds_all_messages_and_delivers_them_in_order_when_healed():
     pipe = Pipe(random.Random(0), Shape(delay_s=1.0))
     pipe.put("under way", 1, 0.0)
     pipe.reshape(Shape(cut=True), 0.5)
@@ -108,7 +108,7 @@ def test_a_cut_holds_all_messages_and_healing_delivers_them_in_order():
     assert drained(pipe, 100.0) == [(100.0, "under way"), (100.0, "sent meanwhile"), (100.0, "sent after")]
 
 
-def test_a_cut_during_delivery_holds_the_remaining_messages_at_once():
+def test_cutting_a_link_during_delivery_holds_back_the_remaining_messages():
     pipe = Pipe(random.Random(0))
     pipe.put("a", 1, 0.0)
     pipe.put("b", 1, 0.0)
@@ -192,7 +192,7 @@ def test_a_rate_limit_spaces_messages_by_their_size(frames, rate, seed):
 
 @settings(derandomize=True, max_examples=100)
 @given(st.integers(0, 2**32), st.floats(0.0, 1.0), st.floats(0.0, 1.0), st.floats(0.0, 1.0))
-def test_only_sent_messages_arrive_within_their_delay_range_and_at_most_twice(seed, loss, duplicate, reorder):
+def test_each_message_arrives_at_most_twice_and_within_the_configured_delay_range(seed, loss, duplicate, reorder):
     shape = Shape(loss=loss, duplicate=duplicate, reorder=reorder, delay_s=0.1, jitter_s=0.05)
     pipe = Pipe(random.Random(seed), shape)
     for number in range(50):

@@ -63,7 +63,7 @@ def test_arming_crash_points_replaces_the_previously_armed_ones(points, deaths):
         ({"fsync": {"kill_at": 1}, "apply": {"kill_at": 1}}, "no crash point 'apply'"),
     ],
 )
-def test_an_invalid_arming_request_is_refused_and_changes_nothing(points, deaths, wanted, complaint):
+def test_an_invalid_request_to_enable_a_crash_point_is_refused_and_changes_nothing(points, deaths, wanted, complaint):
     points.arm({"send.after": {"kill_at": 1}})
     with pytest.raises(ValueError, match=complaint):
         points.arm(wanted)

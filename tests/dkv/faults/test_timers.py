@@ -55,7 +55,7 @@ def test_timers_keep_their_order_and_wake_the_loop_only_when_one_is_due(monkeypa
     assert len(wake_ups) <= 4
 
 
-def test_a_fault_delay_adds_to_the_base_delay_and_the_base_delay_counts_as_no_effect():
+def test_an_injected_delay_is_added_to_the_base_delay_of_the_link():
     pipe = Pipe(random.Random(0), base_delay_s=1.0)
     pipe.put("message", 1, now=10.0)
     assert (pipe.next_due(), pipe.effects) == (11.0, {})

@@ -40,7 +40,7 @@ def test_udp_and_tcp_share_a_port_that_the_kernel_chose() -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_member_that_cannot_start_leaves_nothing_behind(tmp_path: Path) -> None:
+async def test_a_failed_start_of_the_gossip_agent_leaves_the_port_free_for_the_next_start(tmp_path: Path) -> None:
     async with asyncio.TaskGroup() as group:
         sockets = bind(LOOPBACK)
         with pytest.raises(StartupError, match="for gossip"):
@@ -111,7 +111,7 @@ async def test_a_restarted_member_rejoins_by_itself_unless_it_had_left(tmp_path:
 
 @pytest.mark.asyncio
 @pytest.mark.slow
-async def test_two_sides_that_restart_while_they_are_cut_off_find_each_other_again(tmp_path: Path) -> None:
+async def test_two_members_that_restart_during_a_partition_find_each_other_again(tmp_path: Path) -> None:
     """Serf's snapshot forgets who failed: each side would call only its own, and gossip stay two clusters for ever."""
     async with world(tmp_path) as made:
         faults = LinkFaults(random.Random(1))
@@ -242,7 +242,7 @@ async def test_many_silent_connections_do_not_prevent_a_member_from_joining(tmp_
 
 @pytest.mark.asyncio
 @pytest.mark.slow
-async def test_a_push_pull_state_with_thousands_of_members_is_accepted(tmp_path: Path) -> None:
+async def test_a_full_state_exchange_with_thousands_of_members_is_accepted(tmp_path: Path) -> None:
     """Larger than what is read on the event loop, and than a connection's first share of memory."""
     many = [
         NodeState(incarnation=1, node=f"far-{i}", address=Address("127.0.0.1", 1 + i), state=State.LEFT)
@@ -266,7 +266,7 @@ async def test_a_push_pull_state_with_thousands_of_members_is_accepted(tmp_path:
 
 @pytest.mark.asyncio
 @pytest.mark.slow
-async def test_an_rpc_monitor_that_does_not_read_has_a_bounded_buffer_and_blocks_nothing(tmp_path: Path) -> None:
+async def test_an_rpc_client_that_does_not_read_the_log_stream_does_not_block_the_agent(tmp_path: Path) -> None:
     async with world(tmp_path) as made:
         one = await made.ours("n1", profile=QUICK)
         reader, writer = await asyncio.open_connection(*one.rpc)

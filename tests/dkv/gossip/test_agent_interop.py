@@ -95,7 +95,7 @@ async def test_the_serf_command_line_works_against_a_dkv_agent(tmp_path: Path) -
 
 
 @pytest.mark.asyncio
-async def test_a_killed_member_of_either_kind_is_marked_failed_and_can_be_forced_to_leave(tmp_path: Path) -> None:
+async def test_a_killed_dkv_or_serf_agent_is_marked_failed_and_can_be_forced_to_leave(tmp_path: Path) -> None:
     async with world(tmp_path) as made:
         await asyncio.gather(lose_an_agent(made), lose_one_of_ours(made))
 
@@ -145,7 +145,7 @@ async def test_a_member_that_leaves_gracefully_is_seen_as_left_and_never_as_fail
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("paused", ["n2", "s1"])
-async def test_a_paused_member_refutes_its_suspicion_after_resuming(tmp_path: Path, paused: str) -> None:
+async def test_a_paused_member_refutes_the_suspicion_of_failure_after_it_resumes(tmp_path: Path, paused: str) -> None:
     async with world(tmp_path) as made:
         one = await made.ours("n1", profile=LONG_SUSPICION)
         child = await made.child("n2", one.agent.address)

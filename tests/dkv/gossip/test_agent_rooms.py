@@ -40,7 +40,7 @@ def contacts(**known: Address) -> Contacts:
 # --- whom to call -----------------------------------------------------------------------------------------------------
 
 
-def test_seeds_and_remembered_members_are_contacted_until_they_are_members() -> None:
+def test_seed_addresses_and_previously_known_members_are_contacted_until_they_join() -> None:
     calls = contacts(b=B, c=C)
     assert set(calls.choose([A, HERE], {HERE}, {"n1"}, 0.0)) == {A, B, C}
     assert set(calls.choose([A], {HERE, A}, {"n1", "b"}, 1.0)) == {C}  # b is known of; Serf itself calls the failed
@@ -48,13 +48,13 @@ def test_seeds_and_remembered_members_are_contacted_until_they_are_members() -> 
     assert calls.known == {}
 
 
-def test_remembered_members_are_contacted_in_limited_numbers_and_forgotten_after_a_day() -> None:
+def test_only_a_few_previously_known_members_are_contacted_and_all_are_forgotten_after_a_day() -> None:
     calls = contacts(**{f"m{i}": Address("10.0.0.1", i + 1) for i in range(100)})
     assert len(calls.choose([], {HERE}, (), 0.0)) == CALLED_MAX
     assert calls.choose([], {HERE}, (), KNOWN_FOR_S + 1) == []
 
 
-def test_join_retry_pauses_grow_and_reset_when_the_node_gains_or_loses_all_peers() -> None:
+def test_pauses_between_join_attempts_grow_and_are_reset_when_the_node_finds_a_peer() -> None:
     calls = contacts()
     alone = [calls.pause_s(alone=True) for _ in range(12)]
     assert alone[0] < 0.3
@@ -206,12 +206,14 @@ def test_refused_foreign_packets_are_logged_only_once_every_few_seconds(times: l
         ("::1", ("::1", 7946)),
     ],
 )
-def test_read_place_parses_valid_addresses_with_a_default_port(place: str, address: tuple[str, int]) -> None:
+def test_a_valid_address_is_parsed_and_gets_the_default_port_if_it_has_none(
+    place: str, address: tuple[str, int]
+) -> None:
     assert read_place(place, 7946) == address
 
 
 @pytest.mark.parametrize("place", ["", ":80", "db:", "db:x", "db:0", "db:70000", "[::1]x", "[]"])
-def test_read_place_raises_not_found_for_an_invalid_address(place: str) -> None:
+def test_parsing_an_invalid_address_raises_not_found(place: str) -> None:
     with pytest.raises(NotFound):
         read_place(place, 7946)
 

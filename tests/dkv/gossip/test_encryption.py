@@ -56,7 +56,7 @@ def test_members_one_step_apart_in_a_key_rotation_can_decrypt_each_others_messag
         steps[-1].open(steps[0].seal(b"x", nonce=NONCE))
 
 
-def test_redundant_install_use_and_remove_leave_the_keyring_unchanged() -> None:
+def test_installing_activating_or_removing_a_key_redundantly_leaves_the_keyring_unchanged() -> None:
     ring = Keyring(OLD, NEW)
     assert ring.install(NEW) == ring
     assert ring.use(OLD) == ring

@@ -114,7 +114,7 @@ def test_member_and_key_request_payloads_round_trip(member: Member | None, key: 
     assert decode_key_request(encode_key_request(KeyRequest(key))) == KeyRequest(key)
 
 
-def test_a_state_round_trips_with_its_events_in_serfs_ring_buffer_layout() -> None:
+def test_a_serf_state_round_trips_when_the_event_ring_buffer_has_wrapped_around() -> None:
     """The newest first: its slot lies before the others'."""
     events = tuple(PastEvents(ltime, (PastEvent("e"),)) for ltime in (512, 3, 511))
     state = SerfState(ltime=1, event_ltime=513, query_ltime=1, status_ltimes={}, events=events)
@@ -127,7 +127,7 @@ def test_tags_round_trip(tags: dict[str, str]) -> None:
     assert decode_tags(encode_tags(tags)) == tags
 
 
-def test_legacy_tags_are_decoded_and_sanitized_and_malformed_tags_are_refused() -> None:
+def test_tags_in_the_legacy_format_are_decoded_and_malformed_tags_are_refused() -> None:
     assert decode_tags(b"") == {"role": ""}
     assert decode_tags(b"legacy") == {"role": "legacy"}
     assert decode_tags(b"\x1b[2J") == {"role": "\ufffd[2J"}
@@ -201,7 +201,7 @@ def test_an_alive_message_with_an_invalid_field_is_refused(changed: dict[str, by
         alive(**changed)
 
 
-def test_a_ping_source_with_only_an_address_or_only_a_port_is_ignored() -> None:
+def test_the_reply_address_of_a_ping_is_ignored_if_the_host_or_the_port_is_missing() -> None:
     for half in ({"SourceAddr": raw(b"\x7f\0\0\1")}, {"SourcePort": integer(1)}):
         ping = messages.decode(b"\x00" + fields({"SeqNo": integer(1), **half}))
         assert ping == messages.Ping(sequence=1)

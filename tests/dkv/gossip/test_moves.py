@@ -47,7 +47,7 @@ def test_a_node_with_the_same_name_but_another_identity_is_not_accepted_as_moved
 
 
 @pytest.mark.parametrize("there", ["nobody", "a copy", "ourselves"])
-def test_a_moved_member_probes_its_former_address_and_reports_a_conflict_only_for_a_copy(there: str) -> None:
+def test_a_moved_member_reports_a_name_conflict_only_if_a_copy_still_answers_at_the_old_address(there: str) -> None:
     bench = Bench("b", meta=b"a.1", identity_in=bytes.decode)
     bench.hear(alive("a", 5, STRANGER, b"a.1"), alive("a", 5, STRANGER, b"a.1"))
     (asked,) = bench.swim.streams_to_open(0.0)

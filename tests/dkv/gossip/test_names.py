@@ -27,12 +27,12 @@ async def test_a_host_name_resolves_to_its_distinct_addresses_up_to_a_limit() ->
         pytest.param("10.0.0.1 10.0.1.1", "0.0.0.0", "10.0.1.1", "10.0.1.1", id="answers in turn move nobody"),
     ],
 )
-def test_the_advertised_address_is_a_local_non_loopback_one_that_the_node_listens_on(
+def test_a_node_prefers_to_advertise_a_local_non_loopback_address(
     ips: str, bound: str, current: str, chosen: str
 ) -> None:
     assert choose_own(ips.split(), bound, current, lambda ip: ip.endswith("1")) == chosen
 
 
-def test_an_address_of_a_family_that_the_node_does_not_listen_on_is_not_advertised() -> None:
+def test_an_ipv6_address_is_not_advertised_if_the_node_listens_only_on_ipv4() -> None:
     with pytest.raises(NotFound, match="no IPv4 address"):
         choose_own(["fd00::1"], "0.0.0.0")

@@ -52,7 +52,7 @@ def test_packets_round_trip_with_any_label_encryption_checksum_and_compression(
 
 
 @pytest.mark.parametrize("envelope", [Envelope(), Envelope(b"dc1"), Envelope(b"dc1", Keyring(KEY))])
-def test_parts_that_fill_the_available_space_give_a_packet_of_exactly_the_maximum_size(envelope: Envelope) -> None:
+def test_messages_that_fill_the_available_space_give_a_packet_of_exactly_the_maximum_size(envelope: Envelope) -> None:
     part = messages.encode(User(payload=b"x" * 30))
     count = envelope.room_bytes() // (len(part) + PART_OVERHEAD_BYTES)
     last = envelope.room_bytes() - count * (len(part) + PART_OVERHEAD_BYTES) - PART_OVERHEAD_BYTES
@@ -94,7 +94,7 @@ def test_a_packet_encrypted_with_the_previous_key_still_decrypts() -> None:
     assert decode_packet(encode_packet(PARTS, before, nonce=NONCE), after).messages == SAID
 
 
-def test_a_checksum_is_verified_and_allowed_only_as_the_outermost_plaintext_layer() -> None:
+def test_a_packet_is_refused_if_the_checksum_is_wrong_or_nested_inside_another_layer() -> None:
     inner = with_checksum(PARTS[0])
     assert decode_packet(inner) == Packet(SAID[:1])
     for data in (loose_compound([inner]), compress(inner), with_checksum(inner)):
@@ -186,7 +186,7 @@ def test_decoding_a_crafted_datagram_uses_bounded_memory_whatever_sizes_it_claim
     assert peak_bytes(data) < 64 * UNWRAPPED_BYTES_MAX
 
 
-def test_decompression_has_one_budget_for_the_whole_datagram() -> None:
+def test_the_limit_on_decompressed_size_applies_to_all_parts_of_a_datagram_together() -> None:
     third = compress(b"\x08" * (UNWRAPPED_BYTES_MAX // 3))
     packet = decode_packet(loose_compound([third] * 5))
     assert len(packet.messages) == 3

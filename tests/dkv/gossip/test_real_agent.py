@@ -208,7 +208,7 @@ def member(agent: Agent) -> Iterator[Member]:
         yield member
 
 
-def test_a_real_serf_agent_answers_ping_and_push_pull_over_tcp(agent: Agent) -> None:
+def test_a_real_serf_agent_answers_a_ping_and_a_state_exchange_over_tcp(agent: Agent) -> None:
     assert agent.ask(Ping(sequence=77, node="agent")) == Ack(sequence=77)
     assert agent.ask(Ping(sequence=78, node="another")) is None
     exchange = agent.ask(PushPull(join=False, nodes=()))
@@ -238,7 +238,9 @@ def test_a_real_serf_agent_acks_a_ping_over_udp(agent: Agent, member: Member) ->
     assert ack.payload, "its coordinate, of which we make nothing"
 
 
-def test_a_real_serf_agent_understands_a_members_join_query_response_and_leave(agent: Agent, member: Member) -> None:
+def test_a_real_serf_agent_understands_our_messages_for_joining_answering_a_query_and_leaving(
+    agent: Agent, member: Member
+) -> None:
     state = SerfState(ltime=1, event_ltime=1, query_ltime=1, status_ltimes={"codec": 0})
     answer = agent.ask(PushPull(join=True, nodes=(member.itself(),), user_state=encode_state(state)))
     assert isinstance(answer, PushPull)

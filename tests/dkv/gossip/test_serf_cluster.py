@@ -48,7 +48,7 @@ def test_three_members_that_join_see_each_other_as_alive() -> None:
     assert all(cluster.members["a"].serf.status_ltime(name) for name in "bc"), "their join intents were heard"
 
 
-def test_a_join_with_unreachable_or_no_addresses_ends_with_zero_joined() -> None:
+def test_a_join_reports_zero_joined_nodes_if_no_address_is_reachable() -> None:
     cluster = Cluster("a")
     nowhere = Address("10.9.9.9", 1)
     number = cluster.members["a"].join([nowhere, nowhere], 0.0)
@@ -58,7 +58,7 @@ def test_a_join_with_unreachable_or_no_addresses_ends_with_zero_joined() -> None
     assert cluster.members["a"].next_event(1.0) == JoinSettled(number + 1, 0, {})
 
 
-def test_leaving_is_seen_as_left_without_a_failure() -> None:
+def test_a_member_that_leaves_is_reported_as_left_and_never_as_failed() -> None:
     cluster = three()
     cluster.members["c"].serf.leave(cluster.now)
     cluster.members["c"].serf.leave(cluster.now)
@@ -85,7 +85,7 @@ def test_every_member_of_a_small_cluster_sees_a_leave_rather_than_a_failure() ->
             assert changes == [MemberChange.JOIN, MemberChange.LEAVE], (seed, name)
 
 
-def test_extra_state_exchanges_spread_a_new_member_before_gossip_does() -> None:
+def test_a_new_member_becomes_known_to_all_through_state_exchanges_without_waiting_for_gossip() -> None:
     for seed in range(10):
         cluster = Cluster("a", "b", "c", seed=seed, profile=LOCAL)
         cluster.join_all()
@@ -140,7 +140,7 @@ def test_a_failed_member_that_rejoins_is_alive_again() -> None:
     cluster.run_until(lambda: all(sorted(cluster.alive_at(at)) == ["a", "b", "c"] for at in "abc"), limit_s=40)
 
 
-def test_a_restarted_failed_member_is_reconnected_without_joining() -> None:
+def test_the_cluster_reconnects_to_a_restarted_member_without_an_explicit_join() -> None:
     """Both sides of a partition forget each other in SWIM; Serf's reconnects bring them together."""
     cluster = three()
     address = cluster.address("c")
@@ -175,7 +175,7 @@ def test_user_events_reach_everybody_once() -> None:
 
 @pytest.mark.parametrize("replay", [False, True])
 @pytest.mark.slow
-def test_a_joining_member_receives_past_user_events_only_with_replay(replay: bool) -> None:
+def test_a_joining_member_receives_past_user_events_only_if_it_asks_for_a_replay(replay: bool) -> None:
     cluster = three()
     cluster.members["a"].serf.user_event("old", b"", coalesce=False)
     cluster.run(5)
@@ -260,7 +260,7 @@ def test_a_member_keeps_its_name_in_a_conflict_if_the_majority_votes_for_it() ->
     assert any("name conflict: b" in note.text for note in cluster.seen("a", Note))
 
 
-def test_a_lone_member_loses_a_name_conflict() -> None:
+def test_a_member_without_peers_loses_a_name_conflict() -> None:
     cluster = Cluster("a")
     claim_the_name(cluster, "a", "a")
     cluster.run(10)

@@ -43,7 +43,7 @@ def about(key: bytes) -> bytes:
     return encode_key_request(KeyRequest(key))
 
 
-def test_a_conflict_query_returns_the_named_member_and_ping_or_unknown_queries_nothing() -> None:
+def test_a_name_conflict_query_is_answered_with_the_details_of_the_named_member() -> None:
     assert ask(InternalQuery.CONFLICT, b"x") == InternalAnswer(encode_member(member()))
     assert ask(InternalQuery.CONFLICT, b"nobody") == InternalAnswer(encode_member(None))
     assert ask(InternalQuery.CONFLICT, b"us") == InternalAnswer()
@@ -117,7 +117,7 @@ def test_a_name_conflict_vote_counts_valid_responses_and_decides_by_majority(
     assert vote.close() == NameConflictSettled(lost, answers.count(HERE), len(answers))
 
 
-def test_the_key_tally_counts_keys_and_errors_across_responses() -> None:
+def test_responses_to_a_keyring_query_are_summed_into_counts_of_keys_and_errors() -> None:
     tally = KeyTally(3, lists=True)
     assert tally.error() == "0/3 nodes reported success"
     tally.count("a", encode_key_response(KeyResponse(result=True, keys=("k1", "k2"))))
@@ -131,7 +131,7 @@ def test_the_key_tally_counts_keys_and_errors_across_responses() -> None:
     assert KeyTally(0, lists=False).report().keys is None
 
 
-def test_a_departure_passes_through_its_stages_in_order_and_on_time() -> None:
+def test_a_leaving_member_goes_through_the_shutdown_stages_in_order_and_on_time() -> None:
     for told in (True, False):
         departure, stages = Departure(), []
         assert departure.advance(0.0, intent_is_broadcast=True, death_is_broadcast=True) is None
@@ -200,7 +200,7 @@ def test_malformed_snapshot_lines_are_skipped() -> None:
     assert (snapshot.alive, snapshot.clocks) == ({"a": Address("::1", 7)}, Clocks(4))
 
 
-def test_snapshot_compaction_is_due_above_a_size_that_grows_with_the_member_count() -> None:
+def test_the_size_threshold_for_compacting_the_snapshot_file_grows_with_the_member_count() -> None:
     snapshot = SnapshotFile()
     assert not snapshot.is_due_for_compaction(COMPACTION_BYTES_MIN)
     assert snapshot.is_due_for_compaction(COMPACTION_BYTES_MIN + 1)

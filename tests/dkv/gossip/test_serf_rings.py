@@ -55,7 +55,7 @@ def ring_at(time: int) -> EventRing:
 
 
 @pytest.mark.parametrize(("ltime", "taken"), [(1488, False), (1489, True), (2000, True), (3000, True)])
-def test_the_event_ring_accepts_the_same_lamport_time_window_as_serf(ltime: int, taken: bool) -> None:
+def test_user_events_are_accepted_within_the_same_range_of_lamport_times_as_in_serf(ltime: int, taken: bool) -> None:
     assert ring_at(2001).take(event(ltime)) is taken
 
 
@@ -69,7 +69,7 @@ def test_a_duplicate_user_event_is_dropped() -> None:
     assert [(past.ltime, len(past.events)) for past in ring.told()] == [(4, 3), (5, 1)]
 
 
-def test_events_older_than_the_skip_time_are_dropped() -> None:
+def test_user_events_older_than_the_configured_minimum_time_are_dropped() -> None:
     ring = ring_at(1)
     ring.skip_before(10)
     ring.skip_before(5)
@@ -77,7 +77,9 @@ def test_events_older_than_the_skip_time_are_dropped() -> None:
     assert ring.take(event(10))
 
 
-def test_a_flood_of_events_is_bounded_and_never_delivered_twice(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_flood_of_user_events_uses_bounded_memory_and_no_event_is_delivered_twice(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(user_events, "RING_BYTES_MAX", 4000)
     ring, flood = ring_at(1), [event(1 + number % 40, f"e{number}", bytes(100)) for number in range(200)]
     delivered = [each for _ in range(3) for each in flood if ring.take(each)]
@@ -88,7 +90,7 @@ def test_a_flood_of_events_is_bounded_and_never_delivered_twice(monkeypatch: pyt
 
 @settings(derandomize=True, deadline=None)
 @given(st.lists(st.integers(0, 2 * SLOTS), max_size=60))
-def test_events_are_delivered_once_and_their_ring_stays_small(ltimes: list[int]) -> None:
+def test_each_user_event_is_delivered_once_and_only_recent_events_are_remembered(ltimes: list[int]) -> None:
     ring = ring_at(1)
     delivered = [ltime for ltime in ltimes if ring.take(event(ltime))]
     assert len(delivered) == len(set(delivered))
@@ -104,7 +106,7 @@ def test_an_outgoing_user_event_is_size_checked_before_and_after_encoding() -> N
         check_size(event(1, "x", bytes(500)))
 
 
-def test_the_query_ring_drops_duplicate_excess_and_outdated_queries() -> None:
+def test_duplicate_outdated_and_excess_incoming_queries_are_dropped() -> None:
     ring = QueryRing(clock := LamportClock())
     assert ring.take(QueryKey(7, 1))
     assert not ring.take(QueryKey(7, 1))
@@ -144,7 +146,7 @@ def pending(number: int = 1, deadline: float = 10.0) -> Pending:
     return Pending(key=QueryKey(1, number), address=HERE, source_node="b", relay_factor=0, deadline=deadline)
 
 
-def test_a_query_accepts_one_response_within_its_size_limit_and_deadline() -> None:
+def test_a_member_can_respond_to_a_query_only_once_and_within_the_size_and_time_limits() -> None:
     waiting = PendingQueries()
     waiting.add(pending())
     with pytest.raises(ResponseRefused, match="response exceeds limit of 1024 bytes"):
@@ -169,11 +171,13 @@ def test_pending_queries_are_limited_in_number_and_expire() -> None:
 @pytest.mark.parametrize(
     ("profile", "members", "timeout_s"), [(LAN, 3, 3.2), (LAN, 9, 3.2), (LAN, 10, 6.4), (LOCAL, 9, 1.6)]
 )
-def test_the_default_query_timeout_depends_on_profile_and_member_count(profile, members: int, timeout_s: float) -> None:
+def test_the_default_query_timeout_depends_on_the_network_profile_and_the_member_count(
+    profile, members: int, timeout_s: float
+) -> None:
     assert default_timeout_s(profile, members) == pytest.approx(timeout_s)
 
 
-def test_a_question_becomes_a_query_message_and_an_oversized_one_is_refused() -> None:
+def test_a_query_message_is_built_from_the_request_and_refused_if_too_large() -> None:
     question = Question(name="load", payload=b"pp", wants_acks=True, filters=(NodeFilter(("a",)),), relay_factor=2)
     query = query_of(question, QueryKey(3, 4), HERE, "us", 1.5)
     assert (query.flags, query.timeout_ns, query.source_node) == (QueryFlag.ACK, 1_500_000_000, "us")
@@ -182,7 +186,7 @@ def test_a_question_becomes_a_query_message_and_an_oversized_one_is_refused() ->
         query_of(Question(name="x", payload=bytes(1024)), QueryKey(3, 4), HERE, "us", 1.0)
 
 
-def test_an_open_query_collects_its_own_responses_until_its_deadline() -> None:
+def test_a_query_collects_one_response_per_member_until_the_deadline() -> None:
     asked, key = OpenQueries(), QueryKey(3, 4)
     asked.open(key, 5.0)
 

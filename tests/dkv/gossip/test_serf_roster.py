@@ -74,7 +74,7 @@ ALIVE, LEAVING, LEFT, FAILED = Status.ALIVE, Status.LEAVING, Status.LEFT, Status
         (ALIVE, leave(0), Verdict.IGNORE, ALIVE, []),
     ],
 )
-def test_join_and_leave_intents_change_a_members_status_by_the_rule_table(
+def test_a_join_or_leave_announcement_changes_a_members_status_only_if_it_is_newer(
     before: Status, intent: Intent, verdict: Verdict, after: Status | None, changes: list[str]
 ) -> None:
     members = with_x(before)
@@ -95,7 +95,7 @@ def test_join_and_leave_intents_change_a_members_status_by_the_rule_table(
         (FAILED, FAILED, []),
     ],
 )
-def test_a_swim_departure_updates_the_members_status_and_ignores_unknown_names(
+def test_a_members_status_is_updated_when_the_failure_detector_reports_it_gone(
     before: Status, after: Status, changes: list[MemberChange]
 ) -> None:
     members = with_x(before)
@@ -105,14 +105,14 @@ def test_a_swim_departure_updates_the_members_status_and_ignores_unknown_names(
 
 
 @pytest.mark.parametrize("before", [ALIVE, LEAVING, LEFT, FAILED])
-def test_a_swim_join_makes_a_member_alive_and_keeps_its_lamport_time(before: Status) -> None:
+def test_a_member_is_marked_alive_when_the_failure_detector_reports_it_joined(before: Status) -> None:
     members = with_x(before)
     (event,) = members.joined(told("x"))
     assert (event.change, event.member.status) == (MemberChange.JOIN, ALIVE)
     assert members.get("x").status_ltime == 5  # type: ignore[union-attr]
 
 
-def test_a_newer_leave_intent_about_this_node_is_refuted_unless_it_is_leaving() -> None:
+def test_a_node_refutes_an_announcement_that_it_is_leaving_unless_it_really_is() -> None:
     members = Roster("us", PRUNE_DELAY_S)
     members.joined(told("us"))
     assert members.hear(leave(3, "us"), 0.0) == (Verdict.REFUTE, [])
@@ -125,7 +125,7 @@ def test_a_newer_leave_intent_about_this_node_is_refuted_unless_it_is_leaving() 
     ("intents", "status", "ltime"),
     [([leave(4)], LEAVING, 4), ([join(4)], ALIVE, 4), ([leave(4), join(5)], ALIVE, 5), ([join(5), leave(4)], ALIVE, 5)],
 )
-def test_intents_received_before_a_member_joins_are_applied_when_it_joins(
+def test_join_and_leave_announcements_about_an_unknown_member_are_applied_once_it_joins(
     intents: list[Intent], status: Status, ltime: int
 ) -> None:
     members = Roster("us", PRUNE_DELAY_S)
@@ -137,7 +137,7 @@ def test_intents_received_before_a_member_joins_are_applied_when_it_joins(
     assert (entry.status, entry.status_ltime) == (status, ltime)
 
 
-def test_a_leaving_member_is_pruned_after_the_delay_unless_it_rejoins() -> None:
+def test_a_leaving_member_is_deleted_after_a_delay_unless_it_rejoins() -> None:
     for stays in (False, True):
         members = with_x(ALIVE)
         assert members.hear(leave(6, prune=True), 1.0) == (Verdict.BEGIN_LEAVING, [])
@@ -148,7 +148,7 @@ def test_a_leaving_member_is_pruned_after_the_delay_unless_it_rejoins() -> None:
         assert members.next_prune() is None
 
 
-def test_failed_and_left_members_are_reaped_after_their_timeouts() -> None:
+def test_failed_and_departed_members_are_deleted_after_a_timeout() -> None:
     limits = {"failed_s": 100.0, "left_s": 10.0}
     for status, limit in ((FAILED, 100.0), (LEFT, 10.0)):
         members = with_x(status)
@@ -157,7 +157,7 @@ def test_failed_and_left_members_are_reaped_after_their_timeouts() -> None:
     assert with_x(ALIVE).reap(1e9, **limits) == []
 
 
-def test_a_full_roster_evicts_the_member_that_has_been_gone_longest(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_full_member_list_evicts_the_member_that_has_been_gone_longest(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(roster, "MEMBERS_MAX", 3)
     members = Roster("us", PRUNE_DELAY_S)
     for name in ("us", "old", "young"):
@@ -179,7 +179,7 @@ def test_member_tags_are_decoded_and_malformed_tags_become_empty() -> None:
     assert members.updated(told("nobody")) == []
 
 
-def test_recent_intents_are_bounded_and_expire() -> None:
+def test_buffered_join_and_leave_announcements_are_limited_in_number_and_expire() -> None:
     recent = RecentIntents()
     for number in range(RECENT_INTENTS_MAX + 10):
         assert recent.remember(join(1, f"n{number}"), float(number))
@@ -195,7 +195,9 @@ INTENTS = st.lists(st.builds(join, st.integers(0, 9)) | st.builds(leave, st.inte
 
 @settings(derandomize=True, deadline=None, max_examples=150)
 @given(INTENTS, st.sampled_from([ALIVE, LEAVING]))
-def test_the_order_of_intents_does_not_matter(intents: list[Intent], before: Status) -> None:
+def test_a_members_status_does_not_depend_on_the_order_of_join_and_leave_announcements(
+    intents: list[Intent], before: Status
+) -> None:
     """While SWIM sees the member, and each time has one intent only (Lamport times of one member's intents differ)."""
     intents = list({intent.ltime: intent for intent in intents}.values())
     outcomes = set()
@@ -222,7 +224,7 @@ def test_the_lamport_clock_stays_ahead_of_every_witnessed_time(heard: list[int])
     assert not is_plausible(LTIME_MAX)
 
 
-def test_left_members_beyond_the_most_recent_ones_are_reaped_early() -> None:
+def test_the_oldest_departed_members_are_deleted_early_if_too_many_have_left() -> None:
     members = Roster("us", PRUNE_DELAY_S)
     for number in range(roster.LEFT_KEPT + 3):
         members.joined(told(f"n{number}"))

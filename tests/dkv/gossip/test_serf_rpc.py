@@ -153,7 +153,7 @@ def test_an_unknown_command_malformed_data_or_bad_expression_closes_the_connecti
         ({}, "failed", "", []),
     ],
 )
-def test_members_filtered_selects_by_tags_status_and_name(
+def test_the_rpc_member_list_can_be_filtered_by_tags_status_and_name(
     tags: dict[str, str], status: str, name: str, found: list[str]
 ) -> None:
     packed = mapping((text(tag), text(value)) for tag, value in tags.items())
@@ -162,7 +162,7 @@ def test_members_filtered_selects_by_tags_status_and_name(
     assert body["Members"] == found
 
 
-def test_an_rpc_join_reports_the_number_joined_and_fails_after_a_leave() -> None:
+def test_an_rpc_join_reports_how_many_nodes_were_joined_and_fails_after_leaving() -> None:
     cluster = Cluster("a", "b")
     connection, b = Connection(cluster), cluster.address("b")
     for addresses, failures, joined in (((b,), {}, 1), ((Address("10.9.9.9", 1),), {"nowhere": "unknown host"}, 0)):
@@ -247,7 +247,7 @@ def ask_load(**changes: bytes) -> bytes:
     return request("query", 2, **{**body, **changes})
 
 
-def test_an_rpc_query_streams_ack_response_and_done_records() -> None:
+def test_an_rpc_query_streams_the_ack_then_the_response_then_an_end_marker() -> None:
     cluster = three()
     asker, answerer = Connection(cluster, "a"), Connection(cluster, "b")
     answerer.ask(request("stream", 3, Type=text("query:load")))
@@ -268,7 +268,7 @@ def test_an_rpc_query_streams_ack_response_and_done_records() -> None:
     ]
 
 
-def test_rpc_queries_with_the_internal_prefix_or_an_oversized_payload_are_refused() -> None:
+def test_an_rpc_query_with_a_reserved_name_or_an_oversized_payload_is_refused() -> None:
     connection = Connection(three())
     prefixed = connection.objects(ask_load(Name=text("_serf_conflict")))
     assert prefixed == [{"Error": "Queries cannot contain the '_serf_' prefix", "Seq": 2}]
@@ -303,7 +303,7 @@ def test_rpc_key_commands_reach_all_members_and_refuse_an_invalid_key() -> None:
     assert ("base64" in head["Error"], body["NumResp"]) == (True, 0)
 
 
-def test_list_keys_reports_an_error_and_counts_responses_when_a_member_is_down() -> None:
+def test_listing_encryption_keys_reports_an_error_if_a_member_is_down() -> None:
     cluster = three()
     cluster.kill("c")
     head, body = Connection(cluster).objects(request("list-keys"), run_s=4)
@@ -326,12 +326,12 @@ def test_the_rpc_monitor_streams_log_lines_by_level_until_it_is_stopped() -> Non
     assert connection.ask(b"") == b""
 
 
-def test_get_coordinate_gets_an_error_followed_by_the_body_that_the_client_expects() -> None:
+def test_the_unsupported_get_coordinate_command_gets_a_well_formed_error_reply() -> None:
     head, _ = Connection(Cluster("a")).objects(named("rpc-get-coordinate-request").data)
     assert head == {"Error": rpc.NO_COORDINATES, "Seq": 2}
 
 
-def test_an_rpc_client_that_does_not_read_has_bounded_output_and_is_disconnected(
+def test_an_rpc_client_that_does_not_read_is_disconnected_when_the_output_buffer_fills(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(rpc, "RECORDS_BYTES_MAX", 1000)

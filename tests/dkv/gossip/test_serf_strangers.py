@@ -84,7 +84,7 @@ def test_a_query_with_the_no_broadcast_flag_is_delivered_but_not_rebroadcast() -
     assert gossip(kernel) == []
 
 
-def test_a_leave_intent_about_this_node_is_refuted_once() -> None:
+def test_a_node_refutes_a_false_announcement_of_its_departure_only_once() -> None:
     kernel = alone()
     hear(kernel, LeaveIntent(ltime=7, node="a"))
     (refutation,) = map(decode, gossip(kernel))
@@ -148,7 +148,7 @@ def test_only_query_responses_are_relayed() -> None:
         assert [address for _, address in kernel.packets_to_send(1.0) if address == there] == sent
 
 
-def test_reported_clocks_are_one_less_than_the_lamport_times_in_the_exchanged_state() -> None:
+def test_the_reported_lamport_clocks_are_one_less_than_the_times_sent_to_peers() -> None:
     kernel = alone()
     state = SerfState(ltime=10, event_ltime=20, query_ltime=30, status_ltimes={})
     kernel.serf.receive(StateReceived(encode_state(state), False), 1.0)
@@ -157,7 +157,7 @@ def test_reported_clocks_are_one_less_than_the_lamport_times_in_the_exchanged_st
     assert kernel.serf.clocks() == Clocks(9, 19, 29)
 
 
-def test_merging_is_idempotent_and_commutes() -> None:
+def test_merging_the_states_of_peers_gives_the_same_result_in_any_order_and_when_repeated() -> None:
     """About members: those who left, by intents of times; whoever hears both sides in whatever order agrees."""
     left = SerfState(ltime=9, event_ltime=1, query_ltime=1, status_ltimes={"b": 5, "c": 4}, left_members=("b",))
     present = SerfState(ltime=7, event_ltime=1, query_ltime=1, status_ltimes={"b": 4, "c": 6})
@@ -177,7 +177,7 @@ def swim_members(kernel: Kernel):
     return [described(node) for node in kernel.swim.members]
 
 
-def test_a_failed_member_becomes_left_if_a_peers_state_confirms_its_leave_intent() -> None:
+def test_a_failed_member_is_marked_as_left_if_a_peer_reports_that_it_left() -> None:
     """``b``'s intent was heard, then a refutation lost; others have it as left by that very intent."""
     kernel = alone()
     told = events.Member(name="b", address=Address("10.0.0.9", 1), meta=b"", incarnation=1, versions=None)
@@ -196,7 +196,7 @@ def test_an_event_too_large_for_a_packet_is_delivered_but_not_gossiped() -> None
     assert decode_state(kernel.serf.local_state(False)).events != ()
 
 
-def test_a_left_members_lamport_time_does_not_grow_with_state_exchanges() -> None:
+def test_the_lamport_time_of_a_departed_member_does_not_grow_with_state_exchanges() -> None:
     cluster = three()
     cluster.members["c"].serf.leave(cluster.now)
     cluster.run(10)
@@ -220,7 +220,7 @@ def test_a_restarted_member_keeps_its_clocks_and_does_not_redeliver_old_events()
     assert again.clocks() == clocks
 
 
-def test_the_local_state_stays_within_its_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_state_sent_to_peers_stays_within_the_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("dkv.gossip.serf.serf.USER_STATE_BYTES_MAX", 100)
     kernel = alone()
     hear(kernel, UserEvent(ltime=5, name="e", payload=bytes(200)))

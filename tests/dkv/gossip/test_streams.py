@@ -64,7 +64,7 @@ def test_stream_messages_round_trip_and_truncated_ones_are_refused(
 
 @settings(derandomize=True, max_examples=scaled(100))
 @given(st.sampled_from(sorted(MESSAGES)), st.sampled_from(sorted(ENVELOPES)), st.booleans(), st.data())
-def test_a_stream_message_is_returned_at_its_last_byte_however_it_is_split(
+def test_a_tcp_message_is_returned_exactly_when_the_last_byte_arrives(
     name: str, envelope_name: str, compressed: bool, data: st.DataObject
 ) -> None:
     message, envelope = MESSAGES[name], ENVELOPES[envelope_name]
@@ -78,7 +78,7 @@ def test_a_stream_message_is_returned_at_its_last_byte_however_it_is_split(
         assert got == (message if done == len(stream) else None)
 
 
-def test_only_the_dialling_side_sends_its_label() -> None:
+def test_only_the_side_that_opens_a_connection_sends_the_cluster_label() -> None:
     envelope = ENVELOPES["labelled"]
     assert encode_stream(Ack(sequence=1), envelope, dialling=True).startswith(b"\xf4\x03dc1")
     answer = encode_stream(Ack(sequence=1), envelope, dialling=False)
@@ -148,7 +148,7 @@ def test_an_invalid_stream_header_is_refused_before_more_data_arrives(data: byte
         StreamReader(dialling=False).feed(data)
 
 
-def test_a_frame_that_is_too_large_is_refused_at_its_length() -> None:
+def test_an_oversized_encrypted_frame_is_refused_as_soon_as_the_length_field_arrives() -> None:
     with pytest.raises(BadPacket, match="encrypted message too large"):
         StreamReader(ENVELOPES["encrypted"], dialling=False).feed(b"\x0a\x7f\xff\xff\xff")
 
@@ -193,7 +193,7 @@ def test_an_endless_stream_message_is_refused_with_bounded_memory(make) -> None:
         tracemalloc.stop()
 
 
-def test_invalid_members_in_a_push_pull_are_skipped_and_counted() -> None:
+def test_invalid_members_in_a_state_exchange_are_skipped_and_counted() -> None:
     good, nameless, cut_versions, unknown_state = NODES[0], b"\x80", {"Vsn": msgpack.raw(b"\1\5")}, {"State": b"\x09"}
     whole = {"Name": msgpack.text("x"), "Addr": msgpack.raw(b"\x7f\0\0\1"), "Port": msgpack.integer(1)}
     entries = [nameless, msgpack.fields({**whole, **cut_versions}), msgpack.fields({**whole, **unknown_state})]

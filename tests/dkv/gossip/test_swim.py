@@ -65,7 +65,7 @@ def test_accepted_messages_are_rebroadcast_and_ignored_ones_are_not() -> None:
     assert alive("d", 1) not in told
 
 
-def test_another_address_under_a_known_name_is_a_conflict() -> None:
+def test_a_known_member_name_at_a_different_address_is_reported_as_a_name_conflict() -> None:
     bench = Bench("b")
     bench.hear(alive("b", 9, address=C), alive("a", 9, address=C))
     conflicts = bench.events()
@@ -93,7 +93,7 @@ def test_a_node_refutes_a_false_claim_about_itself_with_a_higher_incarnation(acc
     assert (refutation.node, refutation.incarnation) == ("a", 8)
 
 
-def test_a_refutation_stays_queued_until_another_member_is_known() -> None:
+def test_a_node_without_peers_keeps_a_refutation_queued_until_it_learns_of_a_peer() -> None:
     bench = Bench()
     bench.hear(dead("a", "b", 3))
     assert list(bench.run(60.0)) == []
@@ -102,7 +102,7 @@ def test_a_refutation_stays_queued_until_another_member_is_known() -> None:
     assert told[0].incarnation == 4
 
 
-def test_a_node_keeps_working_after_a_claim_with_the_maximum_incarnation() -> None:
+def test_a_node_keeps_working_after_a_message_with_the_maximum_incarnation_number() -> None:
     """Only a forger comes so far. Others forget what he said after a while, and our states say that we are alive."""
     bench = Bench("b")
     bench.hear(dead("a", "b", U32_MAX))
@@ -122,7 +122,7 @@ def test_a_restarted_node_raises_its_incarnation_above_the_one_the_cluster_remem
     assert bench.swim.ourselves.incarnation == 6
 
 
-def test_a_leaving_node_broadcasts_its_leave_refutes_nothing_and_still_answers_pings() -> None:
+def test_a_leaving_node_broadcasts_the_departure_and_still_answers_pings() -> None:
     bench = Bench("b")
     bench.swim.leave(0.0)
     assert [type(event) for event in bench.events()] == [MemberLeft]
@@ -137,7 +137,7 @@ def test_a_leaving_node_broadcasts_its_leave_refutes_nothing_and_still_answers_p
 
 
 @pytest.mark.parametrize("others", [(), ("b",)])
-def test_a_node_that_has_left_keeps_its_own_member_entry(others: tuple[str, ...]) -> None:
+def test_a_node_stays_in_its_own_member_list_after_leaving(others: tuple[str, ...]) -> None:
     """Its own entry went with those of others who had left half a minute ago, and gossip ended with an IndexError."""
     bench = Bench(*others)
     bench.swim.leave(0.0)
@@ -146,7 +146,7 @@ def test_a_node_that_has_left_keeps_its_own_member_entry(others: tuple[str, ...]
     assert bench.swim.members["a"].state is State.LEFT
 
 
-def test_a_lone_nodes_leave_counts_as_broadcast_at_once() -> None:
+def test_a_node_without_peers_finishes_announcing_its_departure_at_once() -> None:
     bench = Bench()
     bench.swim.leave(0.0)
     assert bench.swim.leave_is_broadcast

@@ -31,7 +31,7 @@ def test_a_broadcast_that_does_not_fit_waits_while_smaller_ones_are_sent() -> No
     assert len(queue) == 0
 
 
-def test_a_newer_broadcast_with_the_same_name_replaces_the_old_and_resets_its_count() -> None:
+def test_a_new_broadcast_about_a_member_replaces_the_queued_one_and_resets_the_send_count() -> None:
     queue = Broadcasts()
     queue.queue(b"suspect", "m")
     assert queue.take(0, 100, 2) == [b"suspect"]

@@ -13,14 +13,16 @@ from dkv.gossip.memberlist.profiles import LAN, LOCAL, PROFILES, WAN, Profile
     ("profile", "members", "sends"),
     [(LAN, 1, 4), (LAN, 9, 4), (LAN, 10, 8), (LAN, 99, 8), (LAN, 100, 12), (LAN, 999, 12), (LOCAL, 3, 2)],
 )
-def test_the_retransmit_limit_depends_on_profile_and_member_count(profile: Profile, members: int, sends: int) -> None:
+def test_the_retransmit_limit_depends_on_the_network_profile_and_the_member_count(
+    profile: Profile, members: int, sends: int
+) -> None:
     assert profile.retransmit_limit(members) == sends
 
 
 @pytest.mark.parametrize(
     ("members", "seconds"), [(1, 30), (32, 30), (33, 60), (64, 60), (65, 90), (128, 90), (1000, 180)]
 )
-def test_states_are_exchanged_less_often_in_large_clusters(members: int, seconds: float) -> None:
+def test_full_state_exchanges_become_less_frequent_as_the_cluster_grows(members: int, seconds: float) -> None:
     assert LAN.scaled_push_pull_s(members) == seconds
 
 
@@ -28,7 +30,7 @@ def test_states_are_exchanged_less_often_in_large_clusters(members: int, seconds
     ("profile", "members", "seconds"),
     [(LAN, 0, 4.0), (LAN, 10, 4.0), (LAN, 30, 5.908), (LAN, 100, 8.0), (WAN, 5, 30.0), (LOCAL, 3, 3.0)],
 )
-def test_the_minimum_suspicion_time_depends_on_profile_and_member_count(
+def test_the_minimum_suspicion_timeout_depends_on_the_network_profile_and_the_member_count(
     profile: Profile, members: int, seconds: float
 ) -> None:
     assert suspicion_min_s(profile, members) == pytest.approx(seconds)
@@ -61,7 +63,7 @@ def test_each_independent_confirmation_shortens_the_suspicion_timeout(
     assert not suspicion.confirm("one too many")
 
 
-def test_the_awareness_score_stays_within_its_bounds_and_scales_timeouts() -> None:
+def test_the_local_health_score_stays_within_bounds_and_lengthens_timeouts() -> None:
     awareness = Awareness(8)
     awareness.change(-1)
     assert (awareness.score, awareness.scale_s(1.0)) == (0, 1.0)

@@ -15,7 +15,7 @@ from dkv.gossip.wire.packets import decode_packet
 from tests.dkv.gossip.swim_bench import STRANGER, A, B, Bench, C, D, alive, dead, suspect
 
 
-def test_a_ping_is_acked_to_its_stated_source_or_else_to_its_sender() -> None:
+def test_an_ack_goes_to_the_reply_address_in_the_ping_or_else_to_the_sender() -> None:
     bench = Bench()
     bench.hear(Ping(sequence=1, node="a"), source=STRANGER)
     bench.hear(Ping(sequence=2), source=STRANGER)
@@ -25,7 +25,7 @@ def test_a_ping_is_acked_to_its_stated_source_or_else_to_its_sender() -> None:
     assert acks == [(1, b"coordinate", STRANGER), (2, b"coordinate", STRANGER), (3, b"coordinate", C)]
 
 
-def test_an_ack_ends_the_probe() -> None:
+def test_a_member_that_acks_a_ping_is_not_suspected() -> None:
     bench = Bench("b")
     ping, address = bench.until(Ping)
     assert (ping.node, ping.source, ping.source_node, address) == ("b", A, "a", B)
@@ -59,7 +59,7 @@ def test_an_unacked_ping_leads_to_indirect_pings_then_suspicion_then_death() -> 
     assert ping.node in {e.member.name for e in bench.events() if isinstance(e, MemberFailed)}
 
 
-def test_nacks_from_indirect_probes_keep_the_awareness_score_at_zero() -> None:
+def test_a_failed_probe_does_not_worsen_the_local_health_score_if_the_relaying_members_respond() -> None:
     bench = Bench("b", "c", "d")
     ping, _ = bench.until(Ping)
     bench.until(IndirectPing)
@@ -82,7 +82,7 @@ def test_a_late_ack_or_a_tcp_ack_prevents_suspicion(over_tcp: bool) -> None:
     assert bench.events() == []
 
 
-def test_wrong_tcp_ack_leaves_target_suspected() -> None:
+def test_a_tcp_ack_with_the_wrong_sequence_number_does_not_prevent_suspicion() -> None:
     bench = Bench("b")
     ping, _ = bench.until(Ping)
     list(bench.run(0.55))
@@ -115,7 +115,7 @@ def test_an_indirect_ping_is_relayed_and_its_ack_goes_back() -> None:
 
 
 @pytest.mark.parametrize("nack", [True, False])
-def test_an_unacked_indirect_ping_sends_a_nack_only_if_requested(nack: bool) -> None:
+def test_a_relaying_member_reports_an_unanswered_ping_only_if_a_nack_was_requested(nack: bool) -> None:
     bench = Bench()
     bench.hear(IndirectPing(sequence=77, node="x", target=D, nack=nack), source=C)
     bench.sent()
@@ -143,7 +143,7 @@ def test_dead_members_receive_gossip_for_a_while_and_are_then_forgotten() -> Non
     assert isinstance(bench.events()[-1], MemberJoined)
 
 
-def test_after_a_long_probe_the_next_begins_at_once() -> None:
+def test_the_next_probe_starts_at_once_if_the_previous_probe_outlasted_the_interval() -> None:
     bench = Bench("b", "c", "d")
     bench.swim.awareness.change(+1)
     first, _ = bench.until(Ping)

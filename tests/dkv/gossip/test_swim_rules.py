@@ -54,13 +54,13 @@ def alive(
         (node(ALIVE), alive(9, Address(HERE.host, 1)), CONFLICT),
     ],
 )
-def test_an_alive_claim_about_another_member_is_judged_by_the_rule_table(
+def test_an_alive_message_about_another_member_is_handled_by_the_memberlist_rules(
     known: NodeState | None, claim: Alive, verdict: Verdict
 ) -> None:
     assert judge_alive(known, claim, about_us=False, leaving=False, reclaimable=False) is verdict
 
 
-def test_a_reclaimable_dead_members_name_is_accepted_at_a_new_address() -> None:
+def test_the_name_of_a_long_dead_member_can_be_reused_at_a_new_address() -> None:
     assert judge_alive(node(DEAD), alive(1, THERE), about_us=False, leaving=False, reclaimable=True) is ACCEPT
 
 
@@ -76,9 +76,7 @@ def test_a_reclaimable_dead_members_name_is_accepted_at_a_new_address() -> None:
         (alive(U32_MAX), REFUTE),
     ],
 )
-def test_an_alive_claim_about_this_node_follows_the_table_and_is_ignored_while_leaving(
-    claim: Alive, verdict: Verdict
-) -> None:
+def test_an_alive_message_about_this_node_is_handled_by_the_memberlist_rules(claim: Alive, verdict: Verdict) -> None:
     assert judge_alive(node(), claim, about_us=True, leaving=False, reclaimable=False) is verdict
     assert judge_alive(node(), claim, about_us=True, leaving=True, reclaimable=False) is IGNORE
 
@@ -98,7 +96,7 @@ def test_an_alive_claim_about_this_node_follows_the_table_and_is_ignored_while_l
         (node(LEFT), 6, IGNORE, IGNORE),
     ],
 )
-def test_a_suspect_claim_is_accepted_ignored_or_refuted_by_the_rule_table(
+def test_a_suspect_message_is_accepted_ignored_or_refuted_by_the_memberlist_rules(
     known: NodeState | None, incarnation: int, other: Verdict, ours: Verdict
 ) -> None:
     claim = Suspect(incarnation=incarnation, node="b", from_node="c")
@@ -119,7 +117,7 @@ def test_a_suspect_claim_is_accepted_ignored_or_refuted_by_the_rule_table(
         (node(LEFT), 9, IGNORE, IGNORE),
     ],
 )
-def test_a_dead_claim_is_accepted_ignored_or_refuted_by_the_rule_table(
+def test_a_dead_message_is_accepted_ignored_or_refuted_by_the_memberlist_rules(
     known: NodeState | None, incarnation: int, other: Verdict, ours: Verdict
 ) -> None:
     claim = Dead(incarnation=incarnation, node="b", from_node="c")
@@ -130,7 +128,9 @@ def test_a_dead_claim_is_accepted_ignored_or_refuted_by_the_rule_table(
 
 
 @given(st.sampled_from(State), st.integers(1, 9), st.integers(0, 9))
-def test_a_claim_with_a_lower_incarnation_is_always_ignored(state: State, known: int, claimed: int) -> None:
+def test_a_message_with_an_outdated_incarnation_number_is_always_ignored(
+    state: State, known: int, claimed: int
+) -> None:
     """A claim from the same address is believed only if its incarnation is not lower: views can only converge."""
     entry = node(state, known)
     verdicts = [
@@ -161,7 +161,7 @@ def test_incompatible_protocol_versions_are_refused_with_a_reason(theirs: list[N
 @pytest.mark.parametrize(
     ("incarnation", "other", "ours"), [(4, IGNORE, IGNORE), (5, IGNORE, INQUIRE), (6, ACCEPT, INQUIRE)]
 )
-def test_an_alive_claim_of_the_same_identity_at_a_new_address_is_judged_by_incarnation(
+def test_a_known_member_is_accepted_at_a_new_address_only_with_a_higher_incarnation_number(
     incarnation: int, other: Verdict, ours: Verdict
 ) -> None:
     claim = alive(incarnation, THERE)

@@ -35,7 +35,7 @@ from tests.dkv.gossip.swim_bench import STRANGER, A, B, Bench, C, alive, dead, e
 # --- streams ----------------------------------------------------------------------------------------------------------
 
 
-def test_a_join_sends_a_push_pull_and_merges_the_reply() -> None:
+def test_a_joining_node_sends_the_full_state_and_merges_the_reply() -> None:
     bench = Bench()
     bench.swim.join(STRANGER, 0.0)
     (stream,) = bench.swim.streams_to_open(0.0)
@@ -64,7 +64,7 @@ def test_a_failed_join_reports_its_reason_exactly_once(how: str) -> None:
     assert event == JoinFinished(STRANGER, reasons.get(how, "no answer in time"))
 
 
-def test_a_member_reported_dead_in_a_push_pull_is_only_suspected() -> None:
+def test_a_member_reported_dead_in_a_state_exchange_is_only_suspected() -> None:
     bench = Bench("b", "c")
     theirs = PushPull(join=False, nodes=(entry("b", State.DEAD), entry("c", State.SUSPECT)))
     answer = bench.swim.receive_stream(theirs, B, 0.0)
@@ -82,7 +82,7 @@ def test_tcp_pings_for_this_node_are_acked_and_tcp_user_messages_are_delivered()
     assert bench.events() == [UserMessage(b"\x03")]
 
 
-def test_push_pull_exchanges_happen_periodically() -> None:
+def test_full_state_exchanges_happen_periodically() -> None:
     bench = Bench("b")
     opened = []
     while bench.now < 70.0:
@@ -123,7 +123,7 @@ def test_with_a_keyring_packets_are_encrypted_and_unencrypted_ones_are_refused()
     assert bench.said(Ack), "after a rotation the old packets' key still opens, the new one seals"
 
 
-def test_a_full_member_table_refuses_new_members_and_larger_tags() -> None:
+def test_a_full_member_table_refuses_new_members_and_tag_updates_that_need_more_space() -> None:
     bench = Bench("b")
     for number in range(1000):
         many = [Alive(incarnation=1, node=f"{number}-{n}", address=C, meta=bytes(1400)) for n in range(20)]
@@ -153,7 +153,7 @@ MESSAGES = st.one_of(
 
 
 @given(st.lists(st.tuples(MESSAGES, st.floats(0, 3)), max_size=40), st.booleans())
-def test_a_node_stays_alive_with_a_rising_incarnation_under_random_messages(
+def test_random_messages_never_mark_the_node_itself_dead_or_lower_its_incarnation_number(
     script: list[tuple[Message, float]], leaves: bool
 ) -> None:
     """It is alive under a rising incarnation until it leaves, and suspects only members that it has."""

@@ -29,7 +29,7 @@ def value(data: bytes) -> Value:
 
 @settings(derandomize=True, max_examples=scaled(100))
 @given(TREES, st.binary(max_size=5))
-def test_end_of_finds_the_end_of_any_msgpack_value_and_refuses_truncated_data(tree: Any, rest: bytes) -> None:
+def test_the_end_of_any_msgpack_value_is_found_and_truncated_data_is_refused(tree: Any, rest: bytes) -> None:
     """Written by another library: it must end where that library ended."""
     data = msgspec.msgpack.encode(tree)
     assert end_of(data + rest, 0) == len(data)
@@ -40,7 +40,7 @@ def test_end_of_finds_the_end_of_any_msgpack_value_and_refuses_truncated_data(tr
 
 @settings(derandomize=True, max_examples=scaled(100))
 @given(TREES, st.integers(1, 7))
-def test_skim_finds_the_end_of_a_value_that_arrives_in_pieces(tree: Any, step: int) -> None:
+def test_the_end_of_a_msgpack_value_is_found_even_if_it_arrives_in_pieces(tree: Any, step: int) -> None:
     data, offset, pending = msgspec.msgpack.encode(tree), 0, 1
     for size in [*range(0, len(data), step), len(data)]:
         assert pending
@@ -159,7 +159,7 @@ def test_arrays_maps_strings_and_structs_over_their_limits_are_refused() -> None
         fields_of(msgpack.fields(many))
 
 
-def test_a_struct_allows_any_field_order_and_unknown_fields_and_the_last_duplicate_wins() -> None:
+def test_a_struct_is_decoded_despite_reordered_unknown_or_duplicate_fields() -> None:
     """Any order, unknown fields, the last of two, what follows it."""
     data = b"\x84\xa1b\x02\xa1?\x91\x91\x81\x01\x02\xa1a\x01\xa1b\x03" + b"rest"
     fields = fields_of(data)

@@ -88,7 +88,7 @@ def test_recorded_streams_decode_to_the_expected_messages(vector: Vector) -> Non
 
 
 @pytest.mark.parametrize("vector", TCP, ids=by_name)
-def test_a_stream_is_complete_at_its_last_byte_however_it_is_cut(vector: Vector) -> None:
+def test_a_recorded_tcp_message_fed_byte_by_byte_is_returned_only_at_the_last_byte(vector: Vector) -> None:
     whole = decode_stream(vector.data, vector.envelope, dialling=vector.dialling)
     reader = StreamReader(vector.envelope, dialling=vector.dialling)
     for byte in vector.data[:-1]:
@@ -156,7 +156,7 @@ def test_re_encoded_streams_match_the_real_agents_bytes(vector: Vector) -> None:
 
 
 @pytest.mark.parametrize("vector", [each for each in UDP if not each.by_an_agent], ids=by_name)
-def test_recorded_datagrams_of_the_python_member_round_trip(vector: Vector) -> None:
+def test_recorded_datagrams_from_a_python_gossip_implementation_round_trip(vector: Vector) -> None:
     packet = decode_packet(vector.data, vector.envelope)
     written = encode_packet(
         [messages.encode(message) for message in packet.messages], vector.envelope, nonce=bytes(NONCE_BYTES)
@@ -165,7 +165,7 @@ def test_recorded_datagrams_of_the_python_member_round_trip(vector: Vector) -> N
 
 
 @pytest.mark.parametrize("vector", [each for each in TCP if not each.by_an_agent], ids=by_name)
-def test_recorded_streams_of_the_python_member_round_trip(vector: Vector) -> None:
+def test_recorded_tcp_messages_from_a_python_gossip_implementation_round_trip(vector: Vector) -> None:
     message = decode_stream(vector.data, vector.envelope, dialling=vector.dialling)
     written = encode_stream(message, vector.envelope, dialling=not vector.dialling, nonce=bytes(NONCE_BYTES))
     assert decode_stream(written, vector.envelope, dialling=vector.dialling) == message

@@ -45,7 +45,7 @@ def mutated(request: list[Command]) -> set[str]:
 
 @given(REQUESTS)
 @settings(derandomize=True, max_examples=scaled(200), deadline=None)
-def test_packing_keeps_requests_whole_and_in_order_and_separates_writers_of_a_key(
+def test_requests_are_packed_in_order_and_two_requests_that_write_one_key_never_share_a_log_entry(
     requests: list[list[Command]],
 ) -> None:
     payloads = payloads_of(requests)
@@ -59,7 +59,7 @@ def test_packing_keeps_requests_whole_and_in_order_and_separates_writers_of_a_ke
 
 @given(REQUESTS)
 @settings(derandomize=True, max_examples=scaled(200), deadline=None)
-def test_a_new_payload_starts_only_at_a_key_conflict_or_the_size_limit(requests: list[list[Command]]) -> None:
+def test_a_new_log_entry_is_started_only_for_a_key_conflict_or_at_the_size_limit(requests: list[list[Command]]) -> None:
     for payload, following in pairwise(payloads_of(requests)):
         request = requests_of(following)[0]
         together = len(encode_batch(Batch(2**53, payload.commands + request)))
@@ -67,7 +67,7 @@ def test_a_new_payload_starts_only_at_a_key_conflict_or_the_size_limit(requests:
         assert conflict or together + 34 * len(payload.commands + request) > BATCH_BYTES_MAX
 
 
-def test_the_deletion_of_a_prefix_has_an_entry_of_its_own() -> None:
+def test_a_prefix_deletion_gets_a_separate_log_entry() -> None:
     put, get, deletion = Command(Op.SET, "a", "v"), Command(Op.GET, "a"), Command(Op.DELETE_PREFIX, "b")
     payloads = payloads_of([[get], [deletion], [deletion], [get], [put], [deletion]])
     assert [payload.commands for payload in payloads] == [[get], [deletion], [deletion], [get, put], [deletion]]
@@ -77,12 +77,12 @@ def test_packing_no_requests_gives_no_payloads() -> None:
     assert payloads_of([]) == []
 
 
-def test_reads_share_a_payload_with_writes_of_their_key() -> None:
+def test_reads_can_share_a_log_entry_with_a_write_of_the_same_key() -> None:
     requests = [[Command(Op.SET, "k", "1")], [Command(Op.GET, "k")], [Command(Op.GET, "k")]]
     assert [payload.lengths for payload in payloads_of(requests)] == [[1, 1, 1]]
 
 
-def test_one_request_may_write_a_key_twice() -> None:
+def test_one_request_can_write_the_same_key_twice() -> None:
     requests = [[Command(Op.SET, "k", "1"), Command(Op.SET, "k", "2")], [Command(Op.DELETE, "k")]]
     assert [payload.lengths for payload in payloads_of(requests)] == [[2], [1]]
 

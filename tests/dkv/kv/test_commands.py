@@ -114,7 +114,7 @@ def test_crafted_payloads_are_refused(payload: bytes) -> None:
         decode_batch(payload)
 
 
-def test_a_fingerprint_depends_on_every_command_field_except_the_id() -> None:
+def test_the_hash_of_a_command_depends_on_every_field_except_the_idempotency_id() -> None:
     base = Command(Op.SET, "k", "v", 5, 1000, "a")
     others = [
         Command(Op.DELETE, "k", "v", 5, 1000, "a"),

@@ -18,7 +18,7 @@ class Thing:
 
 
 @pytest.mark.plain
-def test_deferred_free_holds_a_bounded_number_of_objects_and_frees_them_in_steps() -> None:
+def test_removed_objects_are_freed_a_few_at_a_time() -> None:
     alive, deferred_free = WeakSet(), DeferredFree()
     for _ in range(HELD_MAX):
         deferred_free.keep(Thing(alive), Thing(alive))
@@ -26,7 +26,7 @@ def test_deferred_free_holds_a_bounded_number_of_objects_and_frees_them_in_steps
         assert (deferred_free.drop(), len(alive)) == (left == 0, left)
 
 
-def test_only_the_last_lists_are_freed_in_small_steps() -> None:
+def test_when_many_lists_are_emptied_the_first_are_freed_whole_and_the_last_in_small_steps() -> None:
     alive = WeakSet()
     lists = [[Thing(alive) for _ in range(200)] for _ in range(SLOW_LISTS + 2)]
     counts = [len(alive), *(len(alive) for _ in emptied(lists))]
@@ -35,7 +35,7 @@ def test_only_the_last_lists_are_freed_in_small_steps() -> None:
 
 
 @pytest.mark.parametrize("ttl_ms", [0, 10], ids=["deleted", "expired"])
-def test_freeing_deferred_rows_does_not_change_results_or_digest(ttl_ms: int) -> None:
+def test_delaying_the_freeing_of_removed_rows_does_not_change_results_or_the_state_hash(ttl_ms: int) -> None:
     tidied, untidy = KeyValue(), KeyValue()
     keys = [put(f"a/{number}", ttl_ms=ttl_ms) for number in range(1200)]
     entries = [keys, [CLOCK if ttl_ms else delete_prefix("a/")], [put("a/1")], [CLOCK], [CLOCK]]

@@ -91,7 +91,7 @@ def test_a_prefix_deletion_does_not_count_expired_keys(monkeypatch: pytest.Monke
     assert machine.next_expiry_ms() is None
 
 
-def test_a_state_loaded_from_a_checkpoint_during_a_prefix_deletion_continues_identically() -> None:
+def test_a_prefix_deletion_continues_identically_after_loading_a_checkpoint() -> None:
     machine = filled()
     apply(machine, delete_prefix("a/1"))
     apply(machine, delete_prefix("a/"))
@@ -107,7 +107,9 @@ def test_a_state_loaded_from_a_checkpoint_during_a_prefix_deletion_continues_ide
     assert loaded._rows.deletions == machine._rows.deletions == []
 
 
-def test_pending_prefix_deletions_are_limited_and_a_refused_one_can_be_retried(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_prefix_deletion_is_refused_while_too_many_are_pending_and_succeeds_later(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(state_machine, "DELETIONS_MAX", 1)
     machine = filled(45)
     apply(machine, *(put(f"c/{number:02}") for number in range(20)))

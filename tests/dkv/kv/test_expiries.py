@@ -15,7 +15,7 @@ def drain(expiries: Expiries, clock_ms: int, count_max: int) -> list[str]:
     return taken
 
 
-def test_keys_are_due_only_once_their_whole_time_slot_has_passed() -> None:
+def test_a_key_is_due_for_removal_only_after_the_end_of_its_expiry_time_bucket() -> None:
     expiries = Expiries()
     assert expiries.next_ms() is None
     expiries.add("k", SLOT_MS * 3 + 1)
@@ -36,7 +36,7 @@ def test_a_discarded_or_rescheduled_key_is_not_due_at_its_old_time() -> None:
     assert expiries.next_ms() == 11 * SLOT_MS
 
 
-def test_expiry_order_is_independent_of_insertion_order_and_of_copying_midway() -> None:
+def test_the_order_in_which_keys_expire_does_not_depend_on_insertion_order() -> None:
     rng = random.Random(7)
     pairs = [(f"k{number}", rng.randrange(5 * SLOT_MS)) for number in range(2000)]
     one, two = Expiries(), Expiries()
@@ -58,7 +58,7 @@ def test_expiry_order_is_independent_of_insertion_order_and_of_copying_midway() 
     assert slots == sorted(slots)
 
 
-def test_keys_discarded_from_a_partly_taken_slot_are_not_returned() -> None:
+def test_keys_discarded_while_their_time_bucket_is_being_processed_are_not_returned_as_expired() -> None:
     expiries = Expiries()
     keys = [f"k{number}" for number in range(500)]
     for key in keys:
@@ -71,7 +71,7 @@ def test_keys_discarded_from_a_partly_taken_slot_are_not_returned() -> None:
     assert sorted(taken + gone + rest) == sorted(keys)
 
 
-def test_a_repeatedly_refreshed_key_leaves_a_bounded_number_of_stale_slots() -> None:
+def test_repeatedly_extending_a_ttl_leaves_a_bounded_number_of_stale_time_buckets() -> None:
     expiries = Expiries()
     expires_ms = 1
     expiries.add("k", expires_ms)

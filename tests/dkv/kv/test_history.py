@@ -50,7 +50,7 @@ def apply(machine: KeyValue, index: int, time_ms: int, *commands: Command) -> No
     machine.apply(index, encode_batch(Batch(time_ms, list(commands))))
 
 
-def test_the_history_lists_an_entrys_user_key_changes_in_order() -> None:
+def test_the_history_lists_the_key_changes_of_a_log_entry_in_order() -> None:
     machine = KeyValue()
     apply(machine, 2, 1, Command(Op.SET, "a", "1"), Command(Op.SET, "b", "1", ttl_ms=1), Command(Op.SET, "\0own", "x"))
     apply(machine, 3, 2, Command(Op.SET, "b", "2"), Command(Op.DELETE, "a"), Command(Op.DELETE, "none"))
@@ -68,7 +68,7 @@ def test_the_history_lists_an_entrys_user_key_changes_in_order() -> None:
     assert newer is machine._rows._tables[hash("b") % 127]["b"], "history and table share their bytes"
 
 
-def test_an_expiry_appears_in_the_history_when_the_key_is_swept() -> None:
+def test_an_expiry_appears_in_the_history_when_the_expired_key_is_removed() -> None:
     machine = KeyValue()
     apply(machine, 2, 1, Command(Op.SET, "a", "1", ttl_ms=5), Command(Op.SET, "b", "1", ttl_ms=5))
     apply(machine, 3, 1000, Command(Op.CLOCK))
@@ -164,7 +164,7 @@ def test_a_history_of_large_values_is_trimmed_to_its_byte_limit(monkeypatch: pyt
     assert not machine.history.reaches(Place(machine.history.oldest, 1))
 
 
-def test_retiring_a_state_machine_empties_its_history() -> None:
+def test_discarding_a_state_machine_empties_the_change_history() -> None:
     machine = KeyValue()
     for index in range(1, 4000):
         apply(machine, index, 1, Command(Op.SET, "a", "1"))
@@ -174,7 +174,7 @@ def test_retiring_a_state_machine_empties_its_history() -> None:
 
 
 @pytest.mark.parametrize(("value", "is_packed"), [("ü", True), (b"\xff", True), ("x" * 1000, False)])
-def test_closed_history_segments_of_small_changes_are_packed_and_read_the_same(
+def test_small_changes_read_back_unchanged_after_old_history_segments_are_packed(
     value: str | bytes, is_packed: bool
 ) -> None:
     machine = KeyValue()
@@ -187,7 +187,7 @@ def test_closed_history_segments_of_small_changes_are_packed_and_read_the_same(
 
 @pytest.mark.parametrize(("share", "kept"), [(1, 41), (1 / 32, 1), (1 / 256, 0)])
 @pytest.mark.parametrize("entries", [50, 55])
-def test_a_checkpoint_keeps_the_newest_changes_up_to_its_groups_share_of_the_history(entries, share, kept):
+def test_a_checkpoint_saves_only_the_newest_changes_that_fit_into_the_history_size_budget(entries, share, kept):
     changes, record = History(), bytes(100_000)
     for index in range(1, entries + 1):
         changes.note("k", record)

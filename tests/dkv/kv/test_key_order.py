@@ -109,7 +109,9 @@ def test_key_order_matches_a_sorted_list_after_random_operations(steps: list[tup
         assert ordered.read("", size=1000) == sorted(ordered.keys, key=str.encode), "as their UTF-8 bytes are"
 
 
-def test_chunks_stay_short_and_few_under_random_additions_and_removals(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_sorted_key_index_keeps_few_short_chunks_under_random_additions_and_removals(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(key_order, "CHUNK_KEYS", 16)
     monkeypatch.setattr(key_order, "WAITING_MAX", 16)
     monkeypatch.setattr(key_order, "RUN_KEYS", 2)
@@ -129,7 +131,7 @@ def test_chunks_stay_short_and_few_under_random_additions_and_removals(monkeypat
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_pages_read_between_writes_are_correct_and_leave_few_runs_per_chunk(
+def test_range_reads_between_random_writes_return_the_correct_sorted_keys(
     monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     monkeypatch.setattr(key_order, "CHUNK_KEYS", 128)
@@ -186,7 +188,7 @@ def test_a_removed_and_re_added_key_is_counted_once_when_its_chunk_is_split(
     ordered.check_counts()
 
 
-def test_prefixes_that_are_cut_out_leave_no_chunks_behind() -> None:
+def test_removing_keys_by_prefix_leaves_no_empty_chunks_in_the_index() -> None:
     ordered = Ordered()
     for number in range(300):
         for key in (f"job/{number}/a", f"job/{number}/b", f"job/{number}x"):
@@ -197,7 +199,7 @@ def test_prefixes_that_are_cut_out_leave_no_chunks_behind() -> None:
     assert ordered.read("") == sorted(ordered.keys)
 
 
-def test_retiring_a_key_order_frees_it_in_several_steps() -> None:
+def test_a_discarded_key_index_is_freed_in_several_steps() -> None:
     ordered = Ordered()
     for number in range(20_000):
         ordered.add(str(number))
@@ -219,7 +221,7 @@ def test_retiring_a_key_order_frees_it_in_several_steps() -> None:
         ("é", "ê"),
     ],
 )
-def test_every_key_with_a_prefix_sorts_before_end_of_that_prefix(prefix: str, end: str | None) -> None:
+def test_the_upper_bound_of_a_prefix_sorts_after_every_key_with_that_prefix(prefix: str, end: str | None) -> None:
     assert end_of(prefix) == end
     for longer in (prefix, f"{prefix}\U0010ffff\U0010ffff"):
         assert end is None or prefix <= longer < end

@@ -89,7 +89,9 @@ def test_a_waiters_lock_ttl_starts_when_it_is_granted(at: Story) -> None:
 
 
 @pytest.mark.parametrize(("level", "then"), [(features.JOURNAL, ["dead", "c"]), (features.REVOCABLE_LOCKS, ["c"])])
-def test_a_lock_that_is_not_claimed_passes_on_after_five_seconds(at: Story, level: int, then: list[str]) -> None:
+def test_a_lock_passes_to_the_next_waiter_if_the_grant_is_not_confirmed_within_five_seconds(
+    at: Story, level: int, then: list[str]
+) -> None:
     at(1, Command(Op.SET, features.KEY, str(level)))
     at(10, ask("a"), ask("dead", ttl_ms=3_600_000, wait_ms=500), ask("c", wait_ms=60_000))
     at(20, unlock("jobs", "a"))
@@ -146,7 +148,7 @@ def test_the_next_expiry_time_includes_lock_expiries(at: Story) -> None:
     assert (at.machine.next_expiry_ms() or 0) > 100_000
 
 
-def test_lock_limits_on_waiters_claims_and_argument_sizes_are_enforced(
+def test_the_limits_on_lock_holders_waiters_and_argument_sizes_are_enforced(
     at: Story, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(locks, "WAITING_MAX", 2)
@@ -176,7 +178,7 @@ def test_a_lock_command_with_a_corrupt_payload_is_a_fatal_error(at: Story) -> No
             at(10, command)
 
 
-def test_grants_since_returns_all_later_grants_or_none_if_some_were_dropped(
+def test_recent_lock_grants_can_be_listed_only_while_none_of_them_was_forgotten(
     at: Story, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     table = at.machine.locks
@@ -192,7 +194,7 @@ def test_grants_since_returns_all_later_grants_or_none_if_some_were_dropped(
     assert len(table.grants_since(3) or ()) == locks.GRANTS_KEPT
 
 
-def test_a_lock_page_is_sorted_filtered_by_prefix_and_omits_expired_locks(at: Story) -> None:
+def test_a_lock_listing_is_sorted_filtered_by_prefix_and_omits_expired_locks(at: Story) -> None:
     at(10, *[ask("a", name=name) for name in ("b/2", "a", "b/1", "c", "b/3")], ask("z", ttl_ms=5, name="b/0"))
     at(20, CLOCK)
     page = at.machine.locks.page("b/", "b/1", 1, at.machine.clock_ms)
@@ -200,7 +202,7 @@ def test_a_lock_page_is_sorted_filtered_by_prefix_and_omits_expired_locks(at: St
     assert [name for name, _ in at.machine.locks.page("b/", "", 9, at.machine.clock_ms)] == ["b/1", "b/2", "b/3"]
 
 
-def test_a_state_without_locks_has_no_lock_digest_or_lock_blocks(at: Story) -> None:
+def test_a_state_without_locks_adds_no_lock_data_to_the_hash_or_the_snapshot(at: Story) -> None:
     at(10, Command(Op.SET, "k", "v"))
     assert at.machine.locks.digest == 0
     assert not any(isinstance(blocks.decode(block), blocks.LocksBlock) for block in at.machine.freeze())
@@ -303,7 +305,7 @@ STEPS = st.lists(st.tuples(st.sampled_from([0, 0, 1, 30, 64, 200]), st.lists(COM
 
 @given(STEPS, st.integers(0, 40), st.sampled_from([features.JOURNAL, features.REVOCABLE_LOCKS]))
 @settings(derandomize=True, max_examples=scaled(400), deadline=None)
-def test_random_lock_operations_match_a_reference_model_and_a_snapshot_restored_replica(
+def test_random_lock_operations_match_a_reference_model_even_after_a_snapshot_restore(
     steps: list[tuple[int, list[Command]]], load_at: int, level: int
 ) -> None:
     """One machine applies everything; another one begins with its snapshot, which is read after it went on."""
@@ -335,7 +337,7 @@ def live(machine: KeyValue, now: int) -> dict[str, tuple[int, str, int, list[str
     }
 
 
-def test_locks_are_saved_in_small_snapshot_blocks_and_the_token_counter_survives(
+def test_the_fencing_token_counter_survives_a_snapshot_even_if_no_lock_is_held(
     at: Story, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(blocks, "BLOCK_ITEMS", 3)

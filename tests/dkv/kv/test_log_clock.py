@@ -34,21 +34,21 @@ class Node:
         return time_ms
 
 
-def test_a_new_clusters_log_time_starts_at_the_wall_clock_and_ignores_later_jumps() -> None:
+def test_the_log_clock_of_a_new_cluster_starts_at_wall_clock_time_and_ignores_later_jumps() -> None:
     node = Node()
     assert node.writes(500.0) == WALL_MS
     assert node.writes(501.5, wall_ms=WALL_MS + HOUR_MS) == WALL_MS + 1500
     assert node.writes(502.0, wall_ms=WALL_MS - HOUR_MS) == WALL_MS + 2000
 
 
-def test_log_time_does_not_fall_behind_by_the_commit_latency() -> None:
+def test_log_timestamps_do_not_drift_behind_because_of_commit_latency() -> None:
     node = Node()
     for number in range(1000):
         assert node.writes(number * 0.25, applied_after_s=0.2) == WALL_MS + number * 250
 
 
 @pytest.mark.parametrize("ahead_ms", [0, HOUR_MS, -HOUR_MS, 30 * 365 * 24 * HOUR_MS])
-def test_a_new_leader_continues_the_former_leaders_log_time_regardless_of_the_wall_clock(ahead_ms: int) -> None:
+def test_a_new_leader_continues_from_the_previous_leaders_timestamps_and_ignores_the_wall_clock(ahead_ms: int) -> None:
     node = Node()
     node.hears(WALL_MS + ahead_ms, 10.0)
     node.hears(WALL_MS + ahead_ms + 5000, 15.0)
@@ -62,14 +62,14 @@ def test_log_time_does_not_advance_while_the_cluster_is_down() -> None:
     assert node.writes(4.0, wall_ms=WALL_MS + HOUR_MS) == WALL_MS + 1000
 
 
-def test_applying_the_log_late_delays_log_time_and_never_advances_it() -> None:
+def test_applying_a_backlog_of_entries_does_not_move_the_log_clock_past_the_last_timestamp() -> None:
     node = Node()
     for second in range(60):
         node.hears(WALL_MS + second * 1000, 100.0)
     assert node.writes(100.0) == WALL_MS + 59_000
 
 
-def test_log_time_jumps_ahead_if_a_former_leaders_later_entries_are_applied() -> None:
+def test_the_log_clock_jumps_ahead_when_an_entry_with_a_later_timestamp_is_applied() -> None:
     node = Node()
     node.hears(WALL_MS, 10.0)
     assert node.writes(10.1) == WALL_MS + 100
@@ -78,21 +78,21 @@ def test_log_time_jumps_ahead_if_a_former_leaders_later_entries_are_applied() ->
     assert node.writes(10.3) == WALL_MS + 900
 
 
-def test_an_old_version_leaders_wall_clock_going_back_does_not_turn_log_time_back() -> None:
+def test_the_log_clock_never_goes_back_even_if_an_outdated_leader_writes_an_earlier_timestamp() -> None:
     node = Node()
     node.hears(WALL_MS, 10.0)
     node.hears(WALL_MS - HOUR_MS, 40.0)
     assert node.writes(41.0) == WALL_MS + 1000
 
 
-def test_a_reelected_leader_that_saw_no_new_entries_counts_all_elapsed_time() -> None:
+def test_the_log_clock_of_a_reelected_leader_includes_the_time_between_the_two_terms() -> None:
     node = Node()
     node.writes(10.0)
     node.clock.follow(node.index, node.state_ms, 20.0, leads=False)
     assert node.writes(30.0) == WALL_MS + 20_000
 
 
-def test_led_time_never_runs_backwards_or_faster_than_real_time() -> None:
+def test_the_clock_that_pauses_without_a_leader_never_runs_backwards_or_faster_than_real_time() -> None:
     rng, now, before = random.Random(1), 0.0, 0.0
     led = LedTime(now)
     for _ in range(2000):

@@ -53,7 +53,7 @@ def two_ids(monkeypatch):
         ("forgotten", NO_MARK, "applied"),
     ],
 )
-def test_a_write_is_applied_deduplicated_or_refused_depending_on_its_id_and_mark(id, mark, wanted, restart):
+def test_a_retry_is_deduplicated_if_the_id_is_remembered_and_refused_if_it_is_too_old(id, mark, wanted, restart):
     machine = KeyValue()
     for command in (put("forgotten", 100), put("kept", 50), put("newest", 300)):
         apply(machine, command)
@@ -69,7 +69,7 @@ def test_a_write_is_applied_deduplicated_or_refused_depending_on_its_id_and_mark
 @pytest.mark.usefixtures("two_ids")
 @pytest.mark.parametrize("restart", [lambda machine: machine, reloaded], ids=["running", "from a checkpoint"])
 @pytest.mark.parametrize("lower_mark", [100, None])
-def test_forgetting_an_id_with_a_lower_mark_does_not_lower_the_floor(lower_mark, restart):
+def test_a_retry_of_a_forgotten_write_is_still_refused_after_an_older_write_is_forgotten(lower_mark, restart):
     machine = KeyValue()
     for command in (put("high", 200), put("low", lower_mark), put("third", 300), put("fourth", 300)):
         apply(machine, command)
@@ -91,7 +91,7 @@ def test_forgetting_an_id_with_a_lower_mark_does_not_lower_the_floor(lower_mark,
     ],
     ids=lambda command: command.op.name,
 )
-def test_an_expired_mark_changes_nothing_and_is_reported_even_if_the_store_is_full(command):
+def test_a_retry_too_old_to_deduplicate_is_reported_as_expired_even_if_the_store_is_full(command):
     machine, now_ms = KeyValue(), ID_AGE_MS_MAX + 1
     apply(machine, put("aged", 100))
     apply(machine, Command(Op.CLOCK), time_ms=now_ms)
@@ -106,7 +106,7 @@ def test_an_expired_mark_changes_nothing_and_is_reported_even_if_the_store_is_fu
 
 @pytest.mark.usefixtures("two_ids")
 @pytest.mark.parametrize("restart", [lambda machine: machine, reloaded], ids=["running", "from a checkpoint"])
-def test_marks_of_a_multi_group_batch_are_checked_at_prepare_and_not_again_at_finish(restart):
+def test_a_cross_shard_batch_is_checked_for_expired_retries_only_in_the_prepare_phase(restart):
     machine, txn = KeyValue(), TxnId("n1", 1, 1)
     apply(machine, entries.command_of(entries.Begin()))
     known, fresh = put("known", 100, key="a"), put("fresh", 100, key="b")
@@ -125,27 +125,27 @@ def test_marks_of_a_multi_group_batch_are_checked_at_prepare_and_not_again_at_fi
 
 
 @pytest.mark.usefixtures("two_ids")
-def test_a_mark_expired_result_reports_the_age_of_the_oldest_remembered_id():
+def test_the_refusal_of_an_expired_retry_reports_the_age_of_the_oldest_remembered_id():
     machine = KeyValue()
     for time_ms in (1000, 2000, 3000):
         apply(machine, put(f"at {time_ms}", 100 + time_ms), time_ms=time_ms)
     assert apply(machine, put("late", 1100), time_ms=3500)[0].value == 1500
 
 
-def test_an_id_table_without_marks_keeps_the_encoding_of_earlier_versions():
+def test_idempotency_ids_without_a_timestamp_mark_are_encoded_as_in_earlier_versions():
     machine = KeyValue()
     apply(machine, *(put(f"batch/{place}", None) for place in range(100)))
     assert [data[0] for data in machine.ids.groups()] == [0x93, 0x93], "arrays of three"
     assert not machine.ids.has_marks_or_runs
 
 
-def test_a_commands_size_estimate_includes_its_mark():
+def test_the_size_estimate_of_a_command_includes_the_deduplication_mark():
     command = Command(Op.SET, "k" * 300, "v" * 70_000, 2**53, 2**41, MarkedId(("n" * 128, "é" * 128), 10**18))
     added = len(encode_batch(Batch(0, [command]))) - len(encode_batch(Batch(0, [])))
     assert added <= size_bytes(command) < added + 16
 
 
-def test_issued_marks_never_decrease_and_exceed_every_floor_the_node_has_seen():
+def test_newly_issued_deduplication_marks_never_decrease_and_are_never_already_expired():
     clock, rng, last, greatest_floor = MarkClock(), random.Random(1), 0, 0
     for step in range(2000):
         least, floor = rng.randrange(100 * step + 1), rng.randrange(100 * step + 1)
@@ -168,7 +168,7 @@ def test_issued_marks_never_decrease_and_exceed_every_floor_the_node_has_seen():
         *((id, None) for id in ("a/007", "a7", "7", "a/", "a/\u0667", "a/1234567890", "a/1x")),
     ],
 )
-def test_block_of_maps_an_id_to_its_block_of_packed_ids(id, wanted):
+def test_an_idempotency_id_of_a_batch_is_mapped_to_the_right_storage_block(id, wanted):
     assert id_runs.block_of(id) == wanted
 
 
@@ -202,7 +202,7 @@ def test_the_id_table_holds_about_ten_times_as_many_packed_batch_ids_as_single_i
     assert machine.ids.size_bytes <= idempotency.IDS_MAX * idempotency.RUN_BYTES_PER_ID
 
 
-def test_the_largest_run_of_packed_ids_stays_within_the_weight_limit_of_a_group():
+def test_the_largest_possible_block_of_packed_idempotency_ids_stays_within_the_size_limit():
     ids = [("n" * 128, f"{'🟢' * 124}/{place}") for place in range(id_runs.BLOCK_IDS)]
     answers = {id: Answer(id, b"f" * 9, Result(Code.CAS_MISMATCH, 2**53 - n, True)) for n, id in enumerate(ids)}
     singles, (run,) = id_runs.pack(answers)
@@ -210,7 +210,7 @@ def test_the_largest_run_of_packed_ids_stays_within_the_weight_limit_of_a_group(
     assert weight_of(0, encode_group(Group(2**53, 2**53, [], 10**18, run))) <= GROUP_IDS_MAX
 
 
-def test_filtering_a_run_of_packed_ids_keeps_the_results_of_the_remaining_ids():
+def test_filtering_packed_idempotency_ids_keeps_the_results_of_the_remaining_ids():
     answers = {f"a/{n}": Answer(f"a/{n}", bytes([n] * 8 + [n % 3]), Result(Code.OK, n // 2, True)) for n in range(9)}
     _, (run,) = id_runs.pack(answers)
     part = id_runs.without(id_runs.in_slots(run, {1, 2}), bytes([2, 3]))
@@ -219,7 +219,7 @@ def test_filtering_a_run_of_packed_ids_keeps_the_results_of_the_remaining_ids():
 
 
 @pytest.mark.parametrize("restart", [lambda machine: machine, reloaded], ids=["running", "from a checkpoint"])
-def test_node_generated_ids_evict_only_each_other_and_never_caller_ids(monkeypatch, restart):
+def test_idempotency_ids_generated_by_a_node_never_evict_ids_supplied_by_clients(monkeypatch, restart):
     monkeypatch.setattr(idempotency, "IDS_MAX", 8)
     machine = KeyValue()
     apply(machine, put("caller", 100), put((idempotency.TRANSIENT, "first"), 100, key="other"))

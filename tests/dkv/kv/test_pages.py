@@ -142,7 +142,7 @@ def run_script(steps: list[Batch | Query | str]) -> None:
     assert read_all(KeyValue.load(machine.freeze()), everything) == live(machine)
 
 
-def test_counts_and_folders_do_not_read_every_key(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_counting_keys_and_listing_folders_does_not_read_every_key(monkeypatch: pytest.MonkeyPatch) -> None:
     machine = KeyValue()
     apply(machine, *(put(f"{number % 10}/{number}") for number in range(5000)))
     monkeypatch.setattr(pages, "PAGE_NAMES_MAX", 11)
@@ -152,7 +152,9 @@ def test_counts_and_folders_do_not_read_every_key(monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.parametrize("expired", [3, 3 * deletions.EXPIRED_KEYS_MAX])
-def test_expired_keys_are_not_counted_before_they_are_swept(monkeypatch: pytest.MonkeyPatch, expired: int) -> None:
+def test_expired_keys_are_not_counted_even_before_they_are_removed(
+    monkeypatch: pytest.MonkeyPatch, expired: int
+) -> None:
     monkeypatch.setattr(state_machine, "SWEEP_ROWS_MAX", 1)
     machine = KeyValue()
     apply(machine, put("b/kept"), *(put(f"a/{number}", ttl_ms=10) for number in range(expired)), time_ms=1)
@@ -161,7 +163,7 @@ def test_expired_keys_are_not_counted_before_they_are_swept(monkeypatch: pytest.
     assert list(read_all(machine, Query("", "", 10, True, "/"))) == ["b/"]
 
 
-def test_a_page_ends_at_each_of_its_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_scan_page_ends_at_the_key_count_limit_or_the_byte_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     machine = KeyValue()
     apply(machine, *(put(f"k{number}", "x" * 100) for number in range(9)))
     assert [len(page.rows) for page in read_pages(machine, Query("k", "", 4, False))] == [4, 4, 1]
@@ -186,7 +188,7 @@ def test_a_page_of_expired_keys_ends_early_and_returns_where_to_continue(monkeyp
     ]
 
 
-def test_a_read_view_over_its_memory_limit_is_lost_and_stops_tracking_writes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_point_in_time_view_is_invalidated_when_it_exceeds_the_memory_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(read_views, "HELD_BYTES_MAX", 1000)
     machine = KeyValue()
     apply(machine, *(put(f"k{number}") for number in range(20)))
@@ -200,7 +202,7 @@ def test_a_read_view_over_its_memory_limit_is_lost_and_stops_tracking_writes(mon
     assert machine._rows.views == []
 
 
-def test_a_read_view_is_lost_when_its_state_machine_is_retired() -> None:
+def test_a_point_in_time_view_is_invalidated_when_the_state_machine_is_discarded() -> None:
     machine = KeyValue()
     apply(machine, put("k"))
     hold = machine.open_view()
@@ -226,7 +228,7 @@ def test_a_keys_only_page_omits_the_values() -> None:
     assert machine.page(Query("", "", 9, True)).rows == [("a", Row("", 1)), ("b", Row("", 1, 5))]
 
 
-def test_a_stored_page_shows_the_state_in_which_it_was_read() -> None:
+def test_a_page_that_was_already_read_is_unaffected_by_later_writes() -> None:
     machine = KeyValue()
     query = Query("", "", 5, False)
     apply(machine, Command(Op.SET, "a", "é"), Command(Op.SET, "b", b"\xff", ttl_ms=50))

@@ -12,7 +12,7 @@ from dkv.kv.properties import PROPERTIES
 from dkv.kv.transactions import Transaction, command_of
 
 
-def test_every_op_has_a_properties_row_with_a_valid_feature_level():
+def test_every_operation_declares_properties_with_a_valid_feature_level():
     assert list(PROPERTIES) == list(Op)
     assert all(features.FIRST <= row.level <= features.LATEST for row in PROPERTIES.values())
 
@@ -39,7 +39,7 @@ def test_no_op_is_added_to_an_already_released_feature_level():
         (command_of(Transaction([], [], [Command(Op.SET_KEEPING_TTL, "k")])), 7),
     ],
 )
-def test_needed_by_returns_the_feature_level_that_a_command_requires(command, level):
+def test_each_command_reports_the_feature_level_that_it_requires(command, level):
     assert features.needed_by(command) == level
 
 

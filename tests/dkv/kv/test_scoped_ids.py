@@ -25,7 +25,7 @@ def apply(machine, *commands, time_ms=1):
         (BOOKS, PLAIN, "repeated", "applied"),
     ],
 )
-def test_a_second_command_is_applied_deduplicated_or_refused_by_its_scoped_id(
+def test_the_same_idempotency_id_under_two_different_access_tokens_counts_as_two_commands(
     first, second, same_command, other_command, between
 ):
     for value, wanted in (("1", same_command), ("2", other_command)):
@@ -39,7 +39,7 @@ def test_a_second_command_is_applied_deduplicated_or_refused_by_its_scoped_id(
         assert machine.digest() == machine.recompute_digest()
 
 
-def test_a_tokens_id_scope_is_dropped_when_its_last_id_expires():
+def test_an_access_token_is_dropped_from_the_idempotency_table_when_its_last_id_expires():
     machine = KeyValue()
     apply(machine, Command(Op.SET, "k", "1", id=BOOKS), Command(Op.SET, "k", "1", id=("books", "another")))
     apply(machine, Command(Op.SET, "k", "1", id=TOYS), time_ms=ID_AGE_MS_MAX + 1)

@@ -217,7 +217,7 @@ def test_a_snapshot_with_legacy_blake2_row_hashes_loads_and_its_digest_is_verifi
         KeyValue.load(iter([*taken[:1], *taken[2:]]))
 
 
-def test_a_second_snapshot_is_refused_until_the_first_is_dropped() -> None:
+def test_a_second_snapshot_is_refused_while_the_first_is_in_progress() -> None:
     machine = filled(10)
     frozen = machine.freeze()
     with pytest.raises(AssertionError, match="being frozen already"):
@@ -227,7 +227,7 @@ def test_a_second_snapshot_is_refused_until_the_first_is_dropped() -> None:
     assert KeyValue.load(machine.freeze()).count == 10
 
 
-def test_the_snapshot_overlay_is_merged_even_while_large_transactions_are_applied() -> None:
+def test_writes_buffered_during_a_snapshot_are_merged_even_while_large_transactions_keep_arriving() -> None:
     machine, changes = filled(10), []
     frozen = machine.freeze()
     for index in range(2, 8):
@@ -281,7 +281,7 @@ def test_writes_made_during_a_snapshot_are_merged_in_steps_before_the_next_snaps
     assert machine.digest() == machine.recompute_digest() == KeyValue.load(machine.freeze()).digest()
 
 
-def test_blocks_hold_a_bounded_number_of_rows_and_groups() -> None:
+def test_a_snapshot_block_holds_a_bounded_number_of_rows_or_idempotency_records() -> None:
     machine = KeyValue()
     for index in range(1, 2502):
         machine.apply(index, encode_batch(Batch(5, [Command(Op.SET, str(index), id=str(index))])))
@@ -339,7 +339,7 @@ def test_loading_incomplete_or_corrupt_snapshot_blocks_raises_bad_blocks(spoil, 
         KeyValue.load(iter(spoil(taken)))
 
 
-def test_retiring_a_state_takes_small_steps_and_does_not_affect_a_running_snapshot() -> None:
+def test_discarding_a_state_machine_does_not_affect_a_snapshot_in_progress() -> None:
     machine = filled(9000, ids=3000)
     digest = machine.digest()
     frozen = machine.freeze()

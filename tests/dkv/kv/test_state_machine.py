@@ -86,7 +86,7 @@ def test_commands_of_a_batch_see_the_earlier_ones() -> None:
     assert machine.count == machine.size_bytes == 0
 
 
-def test_system_keys_are_in_the_digest_but_not_in_the_key_count() -> None:
+def test_internal_keys_are_included_in_the_state_hash_but_not_in_the_key_count() -> None:
     machine = KeyValue()
     before = machine.digest()
     apply(machine, set_("\x00member/n1", "host"), set_("k"))
@@ -121,7 +121,9 @@ def test_the_clock_never_goes_back() -> None:
     ],
 )
 @pytest.mark.parametrize("late_ms", [0, 1, 1000])
-def test_an_expired_key_is_absent_whether_removed_or_not(command: Command, result: Result, late_ms: int) -> None:
+def test_an_expired_key_counts_as_absent_even_before_it_is_removed(
+    command: Command, result: Result, late_ms: int
+) -> None:
     machine = KeyValue()
     apply(machine, set_("k", ttl_ms=10), time_ms=100)
     assert apply(machine, command, time_ms=110 + late_ms) == [result]
@@ -142,7 +144,7 @@ def test_a_key_exists_until_its_expiry_and_a_new_set_replaces_or_clears_its_ttl(
     assert machine.get("k") == Row("for ever", 4)
 
 
-def test_expired_keys_are_swept_in_bounded_steps_until_none_remain() -> None:
+def test_expired_keys_are_removed_in_bounded_steps_until_none_remain() -> None:
     machine = KeyValue()
     rows = 2 * SWEEP_ROWS_MAX + 1
     apply(machine, *(set_(f"k{number}", ttl_ms=10) for number in range(rows)))
@@ -166,7 +168,7 @@ def test_a_repeated_id_gets_the_first_answer_and_has_no_effect() -> None:
     assert machine.ids_count == 2
 
 
-def test_a_repeated_id_gets_its_original_cas_mismatch() -> None:
+def test_a_retried_write_gets_the_original_cas_mismatch_result() -> None:
     machine = KeyValue()
     apply(machine, set_("k"))
     assert apply(machine, set_("k", "2", cas=9, id="a")) == [Result(MISMATCH, 1, True)]
@@ -181,7 +183,7 @@ def test_an_id_repeated_within_one_batch_is_deduplicated_or_refused() -> None:
     assert machine.get("k") == Row("1", 1)
 
 
-def test_another_command_under_a_known_id_is_refused() -> None:
+def test_a_different_command_that_reuses_an_idempotency_id_is_refused() -> None:
     machine = KeyValue()
     apply(machine, set_("k", "1", id="a"))
     assert apply(machine, set_("k", "2", id="a"), delete("k", id="a")) == [Result(REUSED, 0, False)] * 2
@@ -189,7 +191,7 @@ def test_another_command_under_a_known_id_is_refused() -> None:
     assert apply(machine, set_("k", "1", id="a")) == [Result(OK, 1, False)]
 
 
-def test_a_repeated_get_with_an_id_returns_its_first_revision_and_no_newer_value() -> None:
+def test_a_retried_get_with_an_idempotency_id_never_returns_a_newer_value_than_the_first_attempt() -> None:
     machine = KeyValue()
     gets = [get(key, id=key) for key in ("kept", "changed", "missing")]
     apply(machine, set_("kept", "1"), set_("changed", "1"))
@@ -199,7 +201,7 @@ def test_a_repeated_get_with_an_id_returns_its_first_revision_and_no_newer_value
         assert apply(each, *gets) == [first[0], Result(OK, 1, True, None), first[2]]
 
 
-def test_the_table_of_ids_keeps_no_value_that_was_read() -> None:
+def test_the_idempotency_table_does_not_store_the_values_returned_by_reads() -> None:
     machine = KeyValue()
     apply(machine, set_("k", "v" * 10_000), get("k", id="a"), get("k"), Command(Op.CLOCK, id="b"))
     assert machine.ids_count == 1

@@ -26,7 +26,7 @@ ROUNDS = {
         pytest.param("cddddc", "------", id="old evidence"),
     ],
 )
-def test_each_sequence_of_ping_results_gives_the_expected_link_cut_verdicts(rounds, verdicts):
+def test_a_link_is_declared_down_or_up_according_to_the_recent_ping_results(rounds, verdicts):
     detector = CutDetector()
     found = ""
     for now, letter in enumerate(rounds):

@@ -15,7 +15,7 @@ from dkv.leadership.low_disk import Tenure
         pytest.param([(60.0, False), (61.0, False), (65.9, False), (66.0, False)], [61.0, 66.0], id="in vain"),
     ],
 )
-def test_a_leader_with_a_nearly_full_disk_seeks_a_successor_at_the_expected_times(
+def test_a_leader_seeks_a_successor_only_if_the_disk_stays_nearly_full(
     looks: list[tuple[float, bool]], asked: list[float]
 ) -> None:
     tenure = Tenure(0.0)

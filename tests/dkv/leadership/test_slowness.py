@@ -108,7 +108,7 @@ def test_a_slow_leader_hands_over_only_to_a_peer_that_can_lead_and_has_caught_up
     assert node.detector.slowness.describe("b") == "a flush takes 200 ms, and 1.0 ms at b"
 
 
-def test_a_handover_that_did_not_help_is_not_repeated_unless_things_get_worse():
+def test_a_slow_leader_stays_if_the_previous_handover_did_not_help_unless_it_gets_even_slower():
     node = Node()
     node.detector.receive("b", SlowTransfer(Cause.CPU), node.now)
     assert node.lead(60, wait_s=0.04) == node.lead(5) == node.lead(60, wait_s=0.04) == []
@@ -130,7 +130,7 @@ def test_an_operator_chosen_leader_that_becomes_slow_later_hands_over():
     assert node.lead(1, flush_s=0.2)
 
 
-def test_the_balancer_avoids_a_node_for_longer_each_time_it_becomes_slow_again():
+def test_a_node_is_avoided_as_leader_for_twice_as_long_when_it_becomes_slow_a_second_time():
     node = Node()
     for avoided_s in (HOLD_S, 2 * HOLD_S):
         assert node.lead(1, flush_s=0.2)
@@ -153,7 +153,7 @@ def test_the_balancer_avoids_a_node_for_longer_each_time_it_becomes_slow_again()
         ([2, 2, 0.3, 2, 2], False),
     ],
 )
-def test_a_disk_counts_as_slow_by_its_minimum_its_median_or_one_very_long_commit(durations_ms, is_slow):
+def test_a_disk_counts_as_slow_if_commits_are_consistently_slow_or_one_takes_very_long(durations_ms, is_slow):
     times = FlushTimes()
     for duration_ms in durations_ms:
         times.record(duration_ms / 1000, 0.0)
@@ -186,7 +186,7 @@ def test_a_busy_event_loop_is_not_blamed_on_a_disk_that_has_stalled_once(stall_m
 
 @pytest.mark.parametrize("disk_s", [0.02, 0.2, 2.0])
 @pytest.mark.parametrize(("loop_share", "blocked_share_max"), [(0.9, 0.1), (0.3, 0.0)])
-def test_a_slow_disk_stays_slow_and_its_checks_seldom_block_the_event_loop(disk_s, loop_share, blocked_share_max):
+def test_rechecking_a_slow_disk_rarely_blocks_the_event_loop(disk_s, loop_share, blocked_share_max):
     times = FlushTimes()
     for _ in range(3):
         times.record(disk_s, 0.0)
@@ -219,11 +219,11 @@ def inquiries(own, peers, *, leads):
         pytest.param(delays(b=80, c=80), QUICK, True, (21, 21, Cause.NETWORK), id="slow links"),
     ],
 )
-def test_report_request_and_ping_frequency_depends_on_role_and_measured_delays(own, peers, leads, expected):
+def test_how_often_a_node_probes_peers_depends_on_the_role_and_the_measured_delays(own, peers, leads, expected):
     assert inquiries(own, peers, leads=leads) == expected
 
 
-def test_a_follower_requests_reports_only_from_the_next_voters_in_name_order():
+def test_a_follower_requests_latency_reports_only_from_the_next_few_voters_in_name_order():
     assert neighbours("f", "gfedcba") == ["g", "a", "b", "c"]
     assert neighbours("b", VOTERS) == ["c", "a"]
 
@@ -239,7 +239,9 @@ def test_delay_reports_are_wire_compatible_with_older_versions():
     ("flush_s", "trip_s", "has_queue", "cause"),
     [(0.001, 0.2, False, Cause.NETWORK), (0.001, 0.2, True, None), (0.2, 0.001, True, Cause.DISK)],
 )
-def test_a_leaders_own_send_queue_excuses_slow_round_trips_but_not_a_slow_disk(flush_s, trip_s, has_queue, cause):
+def test_round_trips_delayed_by_the_leaders_own_send_queue_do_not_count_as_a_slow_network(
+    flush_s, trip_s, has_queue, cause
+):
     detector = SlownessDetector("a", 0.0)
     for tenth in range(20):
         detector.receive("b", Report(QUICK, can_lead=True, asks=False), tenth / 10)

@@ -41,7 +41,7 @@ def awaited(at, size_bytes=100):
         pytest.param([abandoned(1, 900_000, "a"), abandoned(2, 900_000, "a"), abandoned(3)], 1, id="behind its retry"),
     ],
 )
-def test_a_leader_counts_as_stuck_if_its_oldest_pending_writes_were_abandoned(writes, since):
+def test_a_leader_counts_as_stuck_if_clients_have_given_up_on_the_oldest_pending_writes(writes, since):
     assert stuck_since(writes, 10) == since
 
 
@@ -71,7 +71,7 @@ def test_a_leader_can_be_replaced_if_a_majority_of_followers_answers(voters, con
         pytest.param([], 1.0, 3000, False, id="no write waits"),
     ],
 )
-def test_a_saturated_link_counts_as_slower_if_a_peer_has_much_higher_throughput(
+def test_the_leaders_saturated_link_counts_as_slow_if_a_peer_has_much_higher_throughput(
     sizes_bytes, round_trip_s, peer_bytes_per_s, is_slower
 ):
     comparison = LinkComparison(0)
@@ -85,7 +85,7 @@ def test_a_saturated_link_counts_as_slower_if_a_peer_has_much_higher_throughput(
 
 
 @pytest.mark.parametrize(("writes_end_at", "expected"), [(99, 0), (2, None)])
-def test_fast_pings_do_not_end_a_link_comparison_while_writes_are_overdue(writes_end_at, expected):
+def test_the_leaders_link_still_counts_as_slow_after_fast_pings_if_writes_are_overdue(writes_end_at, expected):
     comparison = LinkComparison(0)
     for now in range(6):
         writes = [awaited(now - 1, 100), awaited(now - 1, 100)] if now < writes_end_at else []
@@ -100,12 +100,12 @@ def gets_stuck(rule, since, timeout_s=5.0):
     return rule.should_resign(since, since + timeout_s + CONFIRM_S)
 
 
-def test_short_stuck_periods_do_not_add_up_to_a_resignation():
+def test_a_leader_does_not_step_down_after_many_short_stalls():
     rule = ResignationRule()
     assert not any(rule.should_resign(0 if step % 4 else None, 10 + step / 8) for step in range(100))
 
 
-def test_a_leader_resigns_again_only_if_its_previous_resignation_helped():
+def test_a_stuck_leader_steps_down_again_only_if_stepping_down_helped_last_time():
     rule = ResignationRule()
     assert gets_stuck(rule, 0)
     assert gets_stuck(rule, 30), "another node has led meanwhile"
@@ -115,7 +115,7 @@ def test_a_leader_resigns_again_only_if_its_previous_resignation_helped():
 
 
 @pytest.mark.parametrize(("healthy_s", "resigns"), [(RECOVERED_S - 1, False), (RECOVERED_S, True)])
-def test_an_overload_ends_once_the_leader_keeps_up_again(healthy_s, resigns):
+def test_a_leader_can_step_down_again_after_it_has_been_healthy_for_long_enough(healthy_s, resigns):
     rule = ResignationRule()
     assert gets_stuck(rule, 0)
     assert not gets_stuck(rule, 8)
@@ -124,7 +124,7 @@ def test_an_overload_ends_once_the_leader_keeps_up_again(healthy_s, resigns):
     assert gets_stuck(rule, 30) == resigns
 
 
-def test_a_peers_resignation_does_not_prevent_this_nodes_first_resignation():
+def test_a_stuck_leader_steps_down_even_if_the_previous_leader_just_did_the_same():
     rule = ResignationRule()
     rule.note_peer_resigned(0)
     assert gets_stuck(rule, 1)

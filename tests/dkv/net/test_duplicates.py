@@ -30,7 +30,7 @@ async def test_a_second_process_with_a_members_identity_is_refused_and_reported(
     assert clone.events == []
 
 
-async def test_a_duplicate_that_connected_first_is_disconnected_once_the_original_is_known(net):
+async def test_a_copy_of_a_node_is_disconnected_once_the_address_of_the_original_is_known(net):
     node = await net.node("a")
     original = await net.node("b")
     clone = await net.node("b")

@@ -63,7 +63,9 @@ def test_partial_input_yields_its_complete_frames_and_buffers_the_rest(
 
 @settings(derandomize=True)
 @given(FRAMES.filter(bool), st.data())
-def test_a_flipped_bit_never_gives_another_frame(frames: list[tuple[int, bytes]], draw: st.DataObject) -> None:
+def test_a_flipped_bit_never_makes_the_decoder_return_an_altered_frame(
+    frames: list[tuple[int, bytes]], draw: st.DataObject
+) -> None:
     data = bytearray(encode(frames))
     bit = draw.draw(st.integers(0, len(data) * 8 - 1))
     data[bit // 8] ^= 1 << bit % 8

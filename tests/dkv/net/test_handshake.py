@@ -96,7 +96,7 @@ def test_both_sides_learn_the_reason_for_a_refused_handshake(one: Dialler, other
     assert (one.peer, other.peer) == (None, None)
 
 
-def test_a_different_protocol_version_is_refused_in_a_form_that_any_version_can_read() -> None:
+def test_the_refusal_of_a_wrong_protocol_version_is_readable_by_any_version() -> None:
     hello = bytearray(dialler().hello())
     hello[len(MAGIC)] = PROTOCOL_VERSION + 1
     with pytest.raises(HandshakeRefused) as refused:
@@ -152,7 +152,7 @@ def test_a_hello_with_a_name_unsafe_for_logging_is_refused(name: bytes) -> None:
     assert refused.value.reason is Refusal.STRANGER
 
 
-def test_a_reflected_mac_is_refused_as_a_wrong_secret() -> None:
+def test_echoing_the_nodes_own_authentication_code_back_is_refused_as_a_wrong_secret() -> None:
     """Somebody without the secret answers an acceptor with the acceptor's own MAC."""
     other = acceptor()
     answer = other.feed(dialler().hello())
@@ -162,7 +162,7 @@ def test_a_reflected_mac_is_refused_as_a_wrong_secret() -> None:
     assert refused.value.reason is Refusal.WRONG_SECRET
 
 
-def test_a_reflected_hello_is_refused() -> None:
+def test_a_node_refuses_its_own_hello_message_when_it_is_echoed_back() -> None:
     """Somebody without the secret sends a node's own hello back to it: to its door, or as an answer."""
     one = dialler(me=N1)
     with pytest.raises(HandshakeRefused) as refused:
@@ -172,7 +172,7 @@ def test_a_reflected_hello_is_refused() -> None:
         one.feed(one.hello())
 
 
-def test_an_answer_fetched_from_another_node_is_refused() -> None:
+def test_a_handshake_reply_relayed_from_a_different_node_is_refused() -> None:
     """A relay without the secret passes n1's call for n2 on to n3."""
     one = dialler(expected=N2)
     with pytest.raises(HandshakeRefused) as refused:

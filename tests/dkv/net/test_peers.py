@@ -215,7 +215,7 @@ async def test_a_malformed_peer_address_is_reported_and_does_not_affect_other_li
 
 
 @pytest.mark.asyncio
-async def test_closing_with_dials_in_progress_leaves_no_tasks_and_can_be_repeated(net) -> None:
+async def test_closing_during_connection_attempts_leaves_no_tasks_running(net) -> None:
     """A dial that is refused, one that nobody answers, one that is up; closing twice; closing what never started."""
     silent, refusing = bind("127.0.0.1", 0), bind("127.0.0.1", 0)
     silent.listen()
@@ -317,7 +317,7 @@ async def pinged_in_an_interval(node) -> set[str]:
 
 
 @pytest.mark.asyncio
-async def test_idle_links_are_pinged_less_often_and_only_a_few_per_interval(net) -> None:
+async def test_idle_links_are_pinged_less_often_than_busy_links(net) -> None:
     options = Options(ping_interval_s=3600)
     one, leader, *others = [await net.node(f"n{number}.0000000a", options=options) for number in range(1, 9)]
     one.peers.set_addresses({node.me: node.peers.address for node in (leader, *others)})

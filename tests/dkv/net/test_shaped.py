@@ -90,7 +90,7 @@ async def test_without_fault_rules_all_frames_arrive_in_order(pair) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_short_cut_delivers_all_frames_in_order_after_healing_without_link_events(pair) -> None:
+async def test_frames_sent_during_a_short_partition_arrive_in_order_and_the_link_stays_up(pair) -> None:
     pair = await pair()
     await pair.up()
     pair.faults.set({"n2": SILENCE})
@@ -126,7 +126,7 @@ async def test_cutting_one_direction_of_a_link_lets_frames_pass_in_the_other(pai
 
 
 @pytest.mark.asyncio
-async def test_a_long_cut_times_out_the_links_and_blocks_reconnecting_until_healed(pair) -> None:
+async def test_a_long_partition_takes_the_links_down_until_it_is_healed(pair) -> None:
     pair = await pair(HASTY)
     await pair.up()
     pair.faults.set({"n2": SILENCE})
@@ -142,7 +142,7 @@ async def test_a_long_cut_times_out_the_links_and_blocks_reconnecting_until_heal
 
 @pytest.mark.asyncio
 @pytest.mark.slow
-async def test_a_peer_that_closes_during_a_cut_is_reported_down_only_after_healing(pair) -> None:
+async def test_a_peer_that_closes_during_a_partition_is_reported_down_only_after_healing(pair) -> None:
     pair = await pair()
     await pair.up()
     pair.faults.set({"n2": SILENCE})
@@ -154,7 +154,7 @@ async def test_a_peer_that_closes_during_a_cut_is_reported_down_only_after_heali
 
 
 @pytest.mark.asyncio
-async def test_a_queue_overflow_during_a_cut_drops_the_link_without_notifying_the_peer(pair) -> None:
+async def test_a_send_queue_overflow_during_a_partition_drops_the_link_without_notifying_the_peer(pair) -> None:
     pair = await pair(Options(silent_pings_max=10_000, send_queue_bytes_max=100_000, connect_deadline_s=0.2))
     await pair.up()
     pair.faults.set({"n2": SILENCE})
@@ -172,7 +172,7 @@ async def test_a_queue_overflow_during_a_cut_drops_the_link_without_notifying_th
 
 
 @pytest.mark.asyncio
-async def test_links_dialled_during_a_cut_come_up_only_after_healing(pair) -> None:
+async def test_links_opened_during_a_partition_come_up_only_after_healing(pair) -> None:
     pair = await pair()
     pair.faults.set({"n2": SILENCE})
     pair.net.introduce(pair.one, pair.other)
@@ -298,7 +298,7 @@ async def test_delayed_incoming_frames_arrive_before_the_peers_close_is_reported
 
 
 @pytest.mark.asyncio
-async def test_fault_rules_match_the_node_name_and_apply_to_its_new_incarnation(pair) -> None:
+async def test_fault_rules_still_apply_to_a_node_that_returns_with_the_same_name_and_a_new_identity(pair) -> None:
     pair = await pair()
     await pair.up()
     pair.faults.set({"n2": SILENCE})
@@ -314,7 +314,7 @@ async def test_fault_rules_match_the_node_name_and_apply_to_its_new_incarnation(
 
 
 @pytest.mark.asyncio
-async def test_closing_a_node_during_a_cut_releases_all_fault_injection_state(pair) -> None:
+async def test_closing_a_node_during_a_partition_releases_all_fault_injection_state(pair) -> None:
     # n2 does not dial again: asyncio leaks a connection that it accepts while its server closes.
     pair = await pair(HASTY, PATIENT)
     await pair.up()
@@ -416,7 +416,9 @@ async def test_a_throttled_link_stays_up_while_one_frame_takes_longer_than_the_p
 
 @pytest.mark.parametrize("direction", ["send", "receive"])
 @pytest.mark.asyncio
-async def test_a_frame_that_waits_for_bandwidth_is_reported_as_arriving(pair, direction) -> None:
+async def test_the_receiver_is_notified_of_a_frame_that_is_still_arriving_over_a_throttled_link(
+    pair, direction
+) -> None:
     pair = await pair()
     sender, receiver = (pair.one, pair.other) if direction == "send" else (pair.other, pair.one)
     heads = []

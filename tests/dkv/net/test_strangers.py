@@ -68,7 +68,7 @@ async def test_a_connection_from_a_non_member_is_closed_unanswered_and_blocks_no
 
 
 @pytest.mark.asyncio
-async def test_a_member_that_sends_garbage_loses_its_link_only(net, caller) -> None:
+async def test_garbage_from_one_member_closes_only_the_link_to_that_member(net, caller) -> None:
     one, other = await net.node(N1), await net.node(N2)
     net.introduce(one, other)
     await net.all_up(one, other)
@@ -107,7 +107,7 @@ async def test_unauthenticated_connections_cannot_lock_members_out(net, caller) 
 
 
 @pytest.mark.asyncio
-async def test_an_inbound_connection_beyond_inbound_max_is_refused(net, caller) -> None:
+async def test_an_incoming_connection_over_the_connection_limit_is_refused(net, caller) -> None:
     node = await net.node(N1, options=Options(inbound_max=1))
     first, second = await caller.connect(node), await caller.connect(node)
     await first.shake_hands(N2, node)
@@ -135,7 +135,7 @@ async def test_a_new_connection_from_the_same_node_identity_replaces_the_old_one
 
 
 @pytest.mark.asyncio
-async def test_a_node_without_a_cluster_learns_which_nodes_and_clusters_dial_it(net) -> None:
+async def test_a_node_without_a_cluster_learns_the_identity_and_cluster_of_nodes_that_connect_to_it(net) -> None:
     """And tells them, so that they can introduce themselves; a port scanner's call says nothing."""
     listener = bind("127.0.0.1", 0)
     listener.listen()
@@ -166,7 +166,7 @@ async def test_a_node_without_a_cluster_learns_which_nodes_and_clusters_dial_it(
     ],
 )
 @pytest.mark.asyncio
-async def test_prove_succeeds_only_with_the_right_cluster_secret_and_node_identity(
+async def test_verifying_a_peer_succeeds_only_with_the_right_cluster_secret_and_node_identity(
     net, cluster, secret, expected, says
 ) -> None:
     node = await net.node(N1)

@@ -85,7 +85,7 @@ async def test_replacing_the_trusted_ca_closes_links_authenticated_by_the_old_ca
     await net.until(lambda: "trusted CA" in caplog.text and not one.peers.is_up(N2) and not other.peers.is_up(N1))
 
 
-async def test_a_founder_without_data_identifies_and_verifies_its_callers_over_tls(net, pki):
+async def test_a_new_node_without_data_identifies_and_verifies_connecting_peers_over_tls(net, pki):
     member, tls = await net.node(N2, tls=pki.of("n2")), pki.of("n1")
     with bind("127.0.0.1", 0) as listener:
         listener.listen()
@@ -101,7 +101,9 @@ async def test_a_founder_without_data_identifies_and_verifies_its_callers_over_t
 
 
 @pytest.mark.plain
-async def test_a_long_frame_is_reported_as_arriving_before_a_full_tls_record_is_received(net, pki, monkeypatch):
+async def test_the_receiver_is_notified_of_an_arriving_frame_before_the_first_tls_record_is_complete(
+    net, pki, monkeypatch
+):
     one, other = await net.node(N1, tls=pki.of("n1")), await net.node(N2, tls=pki.of("n2"))
     heads = []
     other.peers.on_arriving = lambda *head: (heads.append(head), net.changed.set())

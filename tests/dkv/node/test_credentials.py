@@ -45,7 +45,7 @@ def test_a_certificate_is_accepted_only_if_its_dns_name_matches_the_node_name(na
     assert (not misnamed({"subjectAltName": [("DNS", name)]}, "n1")) == fits
 
 
-def test_a_partly_copied_renewal_leaves_the_old_certificate_in_use(tmp_path, caplog):
+def test_the_old_certificate_stays_in_use_while_the_renewed_files_are_only_partly_copied(tmp_path, caplog):
     pki = Pki(tmp_path / "made")
     cert, key, ca = (tmp_path / shutil.copy(path, tmp_path) for path in pki.issue("n1", days=1))
     credentials = Credentials(Config(id="n1", data_dir=tmp_path, tls_cert=cert, tls_key=key, tls_ca=ca))
@@ -111,7 +111,7 @@ def test_certs_command_rejects_bad_arguments_without_writing_files(tmp_path, wor
 
 
 @pytest.mark.parametrize("host", ["db1.example", "a.dkv.example", "192.0.2.1", "2001:db8::1"])
-def test_renewal_keeps_a_certificates_hosts_and_a_node_detects_a_dropped_host(tmp_path, host):
+def test_a_node_detects_that_a_renewed_certificate_no_longer_covers_the_advertised_host(tmp_path, host):
     hosts = "db1.example,*.dkv.example,192.0.2.1,2001:db8::1"
     certs(tmp_path, "n1")
     files = {"tls_cert": tmp_path / "n1.pem", "tls_key": tmp_path / "n1-key.pem", "tls_ca": tmp_path / "ca.pem"}

@@ -55,7 +55,7 @@ def _timeouts(monkeypatch):
 
 
 @pytest.mark.parametrize(("answer", "found"), [("itself", None), ("original", Original(ME.raft))])
-async def test_a_silent_own_address_does_not_block_startup_and_is_probed_again_later(answer, found):
+async def test_a_node_starts_even_if_probing_its_own_address_for_a_duplicate_gets_no_answer(answer, found):
     network = Network({ME.raft: "silent"})
     async with asyncio.timeout(30):
         assert await network.check.find_at_start() is None
@@ -71,7 +71,7 @@ async def test_an_ordinary_restart_probes_only_the_nodes_own_address_once():
 
 
 @pytest.mark.parametrize(("answer", "found"), [("original", Original("there:2")), ("itself", None), (None, None)])
-async def test_the_address_that_a_peer_lists_for_this_node_is_probed_for_a_duplicate(answer, found):
+async def test_a_node_looks_for_a_duplicate_of_itself_at_the_address_that_a_peer_lists_for_it(answer, found):
     network = Network({"there:2": answer}, listed="there:2")
     assert await network.check.find_at_start() is None
     assert await network.find_later(2) == found
@@ -88,6 +88,8 @@ async def test_the_address_that_a_peer_lists_for_this_node_is_probed_for_a_dupli
         pytest.param({"p4:2": "original"}, None, None, id="its count is unknown"),
     ],
 )
-async def test_an_address_change_recorded_by_a_verified_peer_reveals_a_duplicate_node(answers, moves, found):
+async def test_a_node_detects_that_it_is_an_outdated_copy_if_a_peer_reports_that_the_original_moved(
+    answers, moves, found
+):
     last_move = {"rest": "there:1", "raft": "there:2", "count": 1}
     assert await Network(answers, "there:2", last_move, moves).find_later(2) == found

@@ -81,7 +81,7 @@ def others(monkeypatch: pytest.MonkeyPatch) -> Others:
 
 
 @pytest.mark.asyncio
-async def test_a_founder_that_no_node_dials_founds_a_cluster_without_waiting(
+async def test_a_node_founds_a_cluster_without_waiting_if_no_other_node_connects_to_it(
     others: Others, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(founding.asyncio, "sleep", None)  # to wait would fail
@@ -94,7 +94,7 @@ async def test_a_founder_that_no_node_dials_founds_a_cluster_without_waiting(
 
 
 @pytest.mark.asyncio
-async def test_a_founder_dialled_by_an_existing_cluster_asks_its_leader_and_joins(others: Others) -> None:
+async def test_a_founding_node_joins_an_existing_cluster_that_contacts_it_as_a_member(others: Others) -> None:
     others.callers = [CALLER]
     others.leader = "n3"
     assert await others.before_founding() == OLDER
@@ -102,7 +102,7 @@ async def test_a_founder_dialled_by_an_existing_cluster_asks_its_leader_and_join
 
 
 @pytest.mark.asyncio
-async def test_a_founder_waits_for_an_election_if_the_old_cluster_still_names_it_as_leader(
+async def test_a_founding_node_waits_for_an_election_while_its_old_cluster_still_names_it_as_leader(
     others: Others, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Our former self led: until they have elected another, they send us to ourselves."""
@@ -143,7 +143,7 @@ async def test_a_founder_waits_until_the_existing_cluster_has_a_leader(
     ],
 )
 @pytest.mark.asyncio
-async def test_a_founder_still_founds_if_its_callers_do_not_confirm_its_membership(
+async def test_a_node_founds_a_new_cluster_if_no_existing_cluster_confirms_it_as_a_member(
     others: Others,
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
@@ -160,7 +160,7 @@ async def test_a_founder_still_founds_if_its_callers_do_not_confirm_its_membersh
 
 
 @pytest.mark.asyncio
-async def test_a_lone_founder_yields_to_the_older_cluster_once_that_cluster_has_a_leader(others: Others) -> None:
+async def test_a_single_node_cluster_joins_an_older_cluster_once_the_older_one_has_a_leader(others: Others) -> None:
     looks = 0
 
     def ours() -> Ours:
@@ -176,7 +176,7 @@ async def test_a_lone_founder_yields_to_the_older_cluster_once_that_cluster_has_
 
 
 @pytest.mark.asyncio
-async def test_a_founder_that_has_gained_members_stops_looking_for_an_older_cluster(others: Others) -> None:
+async def test_a_new_cluster_with_several_members_stops_looking_for_an_older_cluster(others: Others) -> None:
     others.appear()
     assert await others.finder.watch(lambda: Ours(ME, "c2", alone=False)) is None
     assert others.asked == []

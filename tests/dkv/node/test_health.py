@@ -51,7 +51,7 @@ DAY_S = 86_400
         ({"certificate": Certificate(DAY_S, DAY_S, "no key.")}, "certificate_unusable", None, "n1 keeps its old"),
     ],
 )
-def test_each_unhealthy_condition_has_its_code_check_and_message(
+def test_each_health_problem_is_reported_with_an_error_code_a_check_name_and_a_message(
     condition: dict[str, Any], code: str, check: str | None, says: str
 ) -> None:
     (trouble,) = troubles(Condition(name="n1", **condition))

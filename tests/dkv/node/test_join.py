@@ -81,7 +81,7 @@ async def join(members: Members, *seen: str) -> Identity:
 
 
 @pytest.mark.asyncio
-async def test_a_joiner_keeps_its_own_identity_and_adopts_the_cluster_and_founder() -> None:
+async def test_a_joining_node_keeps_its_own_id_and_stores_the_ids_of_the_cluster_and_the_founder() -> None:
     identity = await join(Members(p1=[ANSWER]), A)
     assert identity == Identity(cluster="c1", name="n2", identity=ME.identity, founder=FOUNDER.identity)
 
@@ -98,7 +98,7 @@ async def test_a_joiner_retries_all_members_and_follows_leader_hints_until_admit
 
 
 @pytest.mark.asyncio
-async def test_a_joiner_waits_until_gossip_shows_a_member_and_says_what_it_waits_for(
+async def test_a_joining_node_logs_that_it_is_waiting_until_gossip_finds_a_member(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(residence_module, "RETRY_S", 0.0)
@@ -121,7 +121,7 @@ async def test_a_refused_join_request_causes_a_startup_error(monkeypatch: pytest
 
 
 @pytest.mark.asyncio
-async def test_a_joiner_keeps_asking_the_refusing_member_after_gossip_stops_listing_it(
+async def test_a_joining_node_keeps_asking_a_member_that_refused_it_even_if_gossip_loses_that_member(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """As it does at a node whose name is taken."""
@@ -137,7 +137,9 @@ async def test_a_joiner_keeps_asking_the_refusing_member_after_gossip_stops_list
 
 
 @pytest.mark.asyncio
-async def test_a_join_refusal_ends_the_round_so_that_it_is_counted_only_once(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_joining_node_asks_no_further_member_in_the_same_attempt_after_a_refusal(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(residence_module, "RETRY_S", 0.0)
     refusals = [MembershipRefused("n2 is alive")] * (residence_module.REFUSED_MAX - 1)
     members = Members(p1=[*refusals, ANSWER], p2=[MembershipRefused("n2 is alive")])
@@ -161,7 +163,7 @@ def test_cluster_ids_can_be_ordered_by_founding_time() -> None:
     assert not identities.is_older(today, today)
 
 
-def test_an_identity_file_of_an_older_version_is_not_marked_as_a_lone_founder() -> None:
+def test_an_identity_file_without_the_alone_field_is_decoded_with_alone_set_to_false() -> None:
     stored = b'{"cluster":"c","name":"n1","identity":"n1.0","founder":"n1.0","format":1}'
     assert not identities.decode(stored, "n1", "DIR").alone
     assert identities.founding("n1", "n1.0", 1).alone
@@ -240,7 +242,9 @@ async def test_a_restarted_node_trusts_the_member_list_only_after_a_readiness_ch
     ],
 )
 @pytest.mark.asyncio
-async def test_only_a_listed_member_reports_a_new_address(founder: Founder, known_address: str, asks: bool) -> None:
+async def test_a_node_reports_its_changed_address_only_if_it_is_in_the_member_list(
+    founder: Founder, known_address: str, asks: bool
+) -> None:
     before = msgspec.structs.replace(ME, raft=known_address)
     await founder.joiner._report_new_address(components_with(before, FOUNDER))
     assert ("/join" in founder.paths) is asks
@@ -261,7 +265,7 @@ EMPTY, MEMBER = ("", Status.ALIVE), ("c1", Status.ALIVE)
         pytest.param({"n1": EMPTY, "n2": EMPTY, "n3": EMPTY, "n4": ("c1", Status.FAILED)}, ["n4"], id="and is down"),
     ],
 )
-def test_initial_members_found_a_cluster_only_when_all_are_seen_without_data(
+def test_a_cluster_is_founded_only_when_gossip_shows_all_initial_members_and_none_has_data(
     seen: dict[str, tuple[str, Status]], missing: list[str] | None
 ) -> None:
     place = GossipAddress("127.0.0.1", 40009)

@@ -40,7 +40,7 @@ async def test_host_names_are_advertised_unresolved_except_for_the_gossip_addres
 @pytest.mark.parametrize("at_first", [[], [NOT_OURS]], ids=["unknown", "stale"])
 @pytest.mark.asyncio
 @pytest.mark.slow
-async def test_startup_waits_until_the_nodes_host_name_resolves_to_a_local_address(
+async def test_startup_waits_until_the_configured_host_name_resolves_to_a_local_address(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, at_first: list[str]
 ) -> None:
     resolve_by(names := {"db1": at_first})

@@ -42,7 +42,7 @@ def test_a_node_with_much_memory_keeps_the_default_limits():
     assert budget.bodies_bytes == Limits().in_flight_body_bytes_max
 
 
-def test_the_smallest_budget_fits_the_largest_request_and_uses_the_minimum_log_fraction():
+def test_the_smallest_memory_budget_still_has_space_for_the_largest_request():
     budget = divide(MIB, GIB, 0)
     assert min(astuple(budget)) >= 2 * Limits().body_bytes_max
     assert budget.log_fraction(GIB) == LOG_FRACTION_MIN
@@ -71,7 +71,7 @@ def parts_of(replicas, mirrors=()):
     return MemoryParts(routing, MIB, requests, SimpleNamespace(now=count().__next__))
 
 
-def test_trimmed_histories_keep_the_largest_change_and_change_no_digest(monkeypatch):
+def test_trimming_the_change_history_to_save_memory_does_not_change_the_state_digest(monkeypatch):
     monkeypatch.setattr(memory_budget, "PART_BYTES_MIN", MIB)
     trimmed, mirror, whole = machines = [KeyValue() for _ in range(3)]
     for machine in machines:
@@ -88,7 +88,7 @@ def test_trimmed_histories_keep_the_largest_change_and_change_no_digest(monkeypa
     assert trimmed.ids_bytes == whole.ids_bytes > 0
 
 
-def test_a_value_shared_by_keys_history_and_history_mirrors_is_counted_once():
+def test_a_value_held_by_both_the_store_and_the_history_counts_once_towards_memory_use():
     machine = KeyValue()
     write(machine, "a" * 20 + "bcdefghijklmnopqrstu")
     mirror = History()
@@ -101,7 +101,7 @@ def test_a_value_shared_by_keys_history_and_history_mirrors_is_counted_once():
     assert len(mirror) == len(machine.history) == 40
 
 
-def test_an_old_value_that_several_scans_keep_counts_once():
+def test_an_overwritten_value_held_by_several_scans_counts_once_towards_memory_use():
     machine = KeyValue()
     write(machine, "abc")
     views = []
@@ -123,7 +123,7 @@ def test_a_node_with_one_gib_divides_its_memory_into_the_expected_shares(keys_by
     assert [round(share / MIB) for share in astuple(divide(GIB // 3, keys_bytes, 0, replies_bytes))] == shares
 
 
-def test_the_largest_scan_snapshot_of_all_groups_is_dropped_when_over_budget(monkeypatch):
+def test_the_scan_holding_the_most_memory_is_dropped_when_scans_exceed_their_budget(monkeypatch):
     monkeypatch.setattr(memory_budget, "PART_BYTES_MIN", 4000)
     machines = [KeyValue() for _ in range(3)]
     views = []
@@ -135,7 +135,7 @@ def test_the_largest_scan_snapshot_of_all_groups_is_dropped_when_over_budget(mon
     assert [view.is_lost for view in views] == [False, True, False]
 
 
-def test_a_groups_log_may_use_the_catch_up_budget_that_other_groups_do_not_use():
+def test_a_raft_log_can_borrow_the_catch_up_memory_that_other_groups_leave_unused():
     replicas = [replica_of(KeyValue(), size * MIB) for size in (40, 10, 0)]
     parts_of(replicas).follow()
     assert [replica.state.limit_log.call_args.args[1] / MIB for replica in replicas] == [54, 24, 14]
@@ -147,7 +147,7 @@ def test_a_log_that_borrows_catch_up_memory_still_fits_in_the_catch_up_budget():
     assert budget.log_fraction(GIB // 3) < share < budget.catch_up_bytes / 1.5 / (GIB // 3)
 
 
-def test_a_log_with_more_overhead_per_entry_gets_a_smaller_byte_budget():
+def test_the_byte_limit_of_the_log_shrinks_as_the_memory_overhead_per_entry_grows():
     budget = divide(GIB // 3, GIB // 3, 0)
     assert budget.log_fraction(150 * MIB, overhead=2) < budget.log_fraction(150 * MIB) == LOG_SHARE
 
@@ -164,7 +164,7 @@ def test_a_log_with_more_overhead_per_entry_gets_a_smaller_byte_budget():
         pytest.param([(900, 400, 300)] * 8, [], id="the estimates are too low"),
     ],
 )
-def test_freed_memory_is_returned_to_the_os_at_the_expected_measurements(measured, returns_at):
+def test_freed_memory_is_returned_to_the_os_at_the_expected_times_for_each_usage_pattern(measured, returns_at):
     """Every 5 s: the resident memory, that of all parts, and that of the keys, in MiB."""
     freed = FreedMemory(GIB)
     for at, (resident, used, keys) in enumerate(measured):
@@ -178,7 +178,7 @@ def test_freed_memory_is_returned_to_the_os_at_the_expected_measurements(measure
     [(3000, None, None), (7000, None, 0), (600, None, 10), (3000, 0, 10), (3000, 2, 20)],
     ids=["a large leader", "memory is short", "a small leader", "the first follower", "the third"],
 )
-def test_followers_take_turns_returning_memory_when_that_causes_a_long_pause(resident, rank, returns_at):
+def test_followers_return_memory_to_the_os_at_different_times_if_the_pause_is_long(resident, rank, returns_at):
     freed = FreedMemory(8 * GIB)
     assert not freed.should_return(-1, resident * MIB, resident * MIB, 0, rank)
     times = [now for now in range(100) if freed.should_return(now, resident * MIB, 0, 0, rank)]

@@ -29,7 +29,7 @@ CLOCK = MonotonicClock()
         pytest.param(MOVED.rest, [Sighting(MOVED, "", Status.ALIVE, 0)], [], id="in no cluster"),
     ],
 )
-def test_a_node_is_associated_only_with_its_newest_rest_address(rest, seen, claims):
+def test_a_peers_old_rest_address_is_no_longer_attributed_to_it_after_an_address_change(rest, seen, claims):
     assert claims_at(rest, [Claim(N2, "c1")], seen) == claims
 
 
@@ -55,7 +55,7 @@ def verifier_of(handshakes):
 
 
 @pytest.mark.asyncio
-async def test_a_member_without_a_link_must_pass_a_handshake_for_every_call():
+async def test_an_unconnected_peer_is_verified_by_a_new_handshake_before_every_call():
     handshakes = Handshakes()
     verifier = verifier_of(handshakes)
     assert await verifier.verify(N2.rest, CLOCK.now() + 60) == ""
@@ -65,7 +65,7 @@ async def test_a_member_without_a_link_must_pass_a_handshake_for_every_call():
 
 
 @pytest.mark.asyncio
-async def test_a_silent_raft_address_ends_the_handshake_within_the_deadline():
+async def test_peer_verification_fails_with_no_answer_if_the_handshake_times_out():
     handshakes = Handshakes()
     handshakes.is_silent = True
     assert "no answer" in await verifier_of(handshakes).verify(N2.rest, CLOCK.now() + 0.02)

@@ -23,7 +23,7 @@ UNLIMITED = resource.RLIM_INFINITY
         pytest.param(UNLIMITED, UNLIMITED, 1 << 20, (UNLIMITED, UNLIMITED), id="no limit at all"),
     ],
 )
-def test_a_node_may_open_as_many_files_as_the_system_lets_it(
+def test_a_node_raises_its_open_file_limit_to_the_maximum_that_the_system_allows(
     monkeypatch: pytest.MonkeyPatch, soft: int, hard: int, system_max: int, then: tuple[int, int]
 ) -> None:
     limits = [(soft, hard)]

@@ -54,7 +54,7 @@ def test_startup_keeps_extending_the_systemd_timeout_while_the_main_thread_is_bu
 
 
 @pytest.mark.asyncio
-async def test_the_watchdog_is_pinged_and_no_state_is_lost_when_the_notify_socket_is_full():
+async def test_systemd_gets_watchdog_pings_and_all_state_changes_despite_a_full_notify_socket():
     with closing(Systemd()) as systemd:
         manager = ServiceManager(systemd.environ | {"WATCHDOG_USEC": "20000"})
         while manager._send("X_FILLER=1"):
@@ -103,7 +103,7 @@ def test_the_watchdog_timeout_applies_only_if_it_is_meant_for_this_process(envir
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd-analyze is not installed")
-def test_systemd_accepts_the_example_unit(tmp_path):
+def test_systemd_analyze_finds_no_problem_in_the_example_unit_file(tmp_path):
     unit = (DEPLOY / "dkv.service").read_text()
     assert {"Type", "ExecReload", "WatchdogSec"} <= set(re.findall(r"(?m)^(\w+)=", unit))
     programs = r"(?m)^(Exec\w+)=\S+"  # They need not be installed here.
@@ -124,7 +124,7 @@ def test_systemd_accepts_the_example_unit(tmp_path):
         (os.fsdecode(b"DKV_\xff"), "DKV_"),
     ],
 )
-def test_a_misspelt_variable_warning_suggests_the_nearest_name_and_hides_the_value(name, nearest):
+def test_the_warning_about_a_misspelt_environment_variable_suggests_the_nearest_valid_name(name, nearest):
     (warning,) = misspelt({name: "secret", "PATH": "/bin", "DKV_ID": "n1"})
     assert (ascii(name) in warning, f"nearest is {nearest}" in warning, "secret" in warning) == (True, True, False)
 

@@ -54,7 +54,7 @@ def test_an_abandoned_tls_handshake_is_not_logged_as_an_error(caplog):
     assert [record.levelno for record in caplog.records] == [logging.INFO]
 
 
-def test_all_errors_are_counted_and_a_few_a_second_are_logged(caplog):
+def test_connection_errors_are_all_counted_but_only_a_few_per_second_are_logged(caplog):
     errors = ConnectionErrors()
     for now in [1.0] * 100 + [2.0]:
         errors.note(now, KeyError())

@@ -35,7 +35,7 @@ def test_a_flapping_node_is_denied_leadership_for_the_expected_time_after_its_la
 @pytest.mark.parametrize(
     ("events_at", "held_until"), [([0], 30), ([0, 20], 30), ([0, 30], 90), ([0, 629], 689), ([0, 630], 660)]
 )
-def test_a_fault_doubles_the_hold_time_only_if_the_last_hold_is_over_but_not_forgotten(events_at, held_until):
+def test_the_leadership_ban_of_a_flapping_node_doubles_if_it_fails_again_soon_after_the_ban(events_at, held_until):
     damper = FlapDamper(excuses_first=False, forget_s=600)
     for now in events_at:
         damper.note_event("n1", now)

@@ -110,7 +110,7 @@ def test_a_slow_node_is_given_no_leadership_until_it_has_recovered():
     assert "n3" in cluster.leaders.values()
 
 
-def test_leaderships_move_off_nodes_with_a_cut_link_and_return_once_it_is_stable():
+def test_leadership_moves_away_from_nodes_with_a_broken_link_until_the_link_is_stable():
     cluster = Cluster(3, groups=PER_NODE)
     cluster.cuts = [("n1", "n2")]
     assert cluster.settle()[0] == "move the leadership of group 1 from n1 to n3"
@@ -123,7 +123,7 @@ def test_leaderships_move_off_nodes_with_a_cut_link_and_return_once_it_is_stable
     assert len(set(cluster.leaders.values())) == 3
 
 
-def test_without_balancing_a_cut_link_moves_no_leadership():
+def test_a_broken_link_causes_no_leader_change_when_balancing_is_off():
     cluster = Cluster(3, groups=PER_NODE)
     cluster.table = replace(cluster.table, settings=replace(cluster.table.settings, balance=False))
     cluster.cuts = [("n1", "n2")]
@@ -137,7 +137,7 @@ def test_a_slow_node_leads_if_every_other_node_has_a_cut_link():
     assert set(cluster.leaders.values()) == {"n3"}
 
 
-def test_with_any_two_cut_links_leaderships_settle_on_replicas_with_the_fewest_cuts():
+def test_with_two_broken_links_each_group_is_led_by_the_replica_with_the_fewest_broken_links():
     for cuts in combinations(combinations(Cluster(5).members, 2), 2):
         cluster = Cluster(5)
         cluster.cuts = cuts
@@ -147,7 +147,7 @@ def test_with_any_two_cut_links_leaderships_settle_on_replicas_with_the_fewest_c
             assert cut_count(leader) == min(map(cut_count, cluster.table.groups[group].replicas))
 
 
-def test_a_keys_slot_never_changes():
+def test_the_slot_of_a_known_key_matches_the_crc32_reference_value():
     assert slot_of("123456789") == 0x26  # The check value of CRC-32 is 0xCBF43926.
 
 
@@ -172,7 +172,7 @@ def test_placement_stays_balanced_as_random_nodes_join_and_leave(seed):
 
 
 @pytest.mark.parametrize(("replicas", "share"), [(3, 2), (5, 4)])
-def test_a_sixth_node_gets_its_share_and_nothing_else_moves(replicas, share):
+def test_adding_a_sixth_node_moves_replicas_and_leadership_only_to_that_node(replicas, share):
     cluster = Cluster(5, replicas=replicas)
     cluster.members.append("n6")
     moved = cluster.settle()
@@ -189,7 +189,7 @@ def test_adding_groups_moves_slots_only_to_the_new_groups():
     assert all(old == new or new > 6 for old, new in zip(before, cluster.table.slots, strict=True))
 
 
-def test_replicas_stay_on_a_silent_node_and_leave_a_failed_one_if_there_is_a_spare_node():
+def test_replicas_are_moved_off_a_failed_node_but_not_off_a_briefly_unresponsive_node():
     cluster, full = Cluster(5), Cluster(5, replicas=5)
     cluster.silent = full.failed = ["n3"]
     cluster.settle(), full.settle()
@@ -201,7 +201,7 @@ def test_replicas_stay_on_a_silent_node_and_leave_a_failed_one_if_there_is_a_spa
 
 
 @pytest.mark.parametrize("nodes", range(3, 10))
-def test_replicas_go_to_different_zones(nodes):
+def test_the_replicas_of_a_group_are_placed_in_different_zones(nodes):
     cluster = Cluster(nodes)
     cluster.zones = 3
     cluster.settle()
@@ -244,7 +244,7 @@ def test_rebalancing_does_not_move_back_a_manually_moved_slot():
     cluster.assert_even()
 
 
-def test_large_slots_move_a_few_at_a_time():
+def test_the_number_of_slots_in_one_move_is_limited_by_their_key_count():
     cluster = Cluster(5)
     cluster.keys = 43 * slots.MOVE_KEYS_MAX // 4
     assert len(slots.move_of(cluster.table, cluster.picture(), cluster.table.slots_of(1), 2, "").slots) == 4
@@ -315,7 +315,7 @@ def test_impossible_placement_orders_are_rejected_with_an_explanation(order, err
         orders.check(cluster.table, order) or orders.shift_of(cluster.table, cluster.picture(), order)
 
 
-def test_the_group_count_cannot_be_reduced_and_start_flags_do_not_override_settings():
+def test_the_number_of_raft_groups_cannot_be_reduced():
     table = Cluster(3).table
     with pytest.raises(BadRequest, match="cannot be reduced"):
         orders.settings_after(table, SettingsOrder(groups=5))
@@ -327,7 +327,7 @@ def test_the_group_count_cannot_be_reduced_and_start_flags_do_not_override_setti
 
 @pytest.mark.parametrize("replicas", [1, 3, 5])
 @pytest.mark.slow
-def test_each_node_leads_one_group_with_slots_as_nodes_come_and_go(replicas):
+def test_each_node_leads_exactly_one_non_empty_group_as_nodes_join_and_leave(replicas):
     cluster = Cluster(1, PER_NODE, replicas)
     for nodes in (1, 2, 3, 4, 5, 7, 9, 8, 4, 3, 6):
         cluster.members = [f"n{number}" for number in range(1, nodes + 1)]
@@ -339,7 +339,7 @@ def test_each_node_leads_one_group_with_slots_as_nodes_come_and_go(replicas):
     assert len(cluster.table.groups) == 9
 
 
-def test_hot_slots_never_go_to_a_group_that_is_to_be_empty():
+def test_load_balancing_moves_no_slots_to_surplus_groups_after_the_cluster_shrinks():
     cluster = Cluster(5, PER_NODE)
     cluster.members = cluster.members[:3]
     cluster.settle()

@@ -25,7 +25,7 @@ def test_groups_at_risk_are_derived_from_the_voters_and_their_health(members, re
     assert groups_at_risk(table, reports, 3) == at_risk
 
 
-def test_a_snapshot_transfer_counts_as_progress_unless_it_starts_over():
+def test_a_snapshot_transfer_counts_as_repair_progress_only_when_it_gets_further_than_before():
     progress = RepairProgress(0)
     for now, position, last_at in [(1, (1, 50), 1), (2, (1, 90), 2), (3, (1, 10), 2), (4, (1, 90), 2), (5, (7, 0), 5)]:
         progress.observe({"a": NodeReport("", True, {}, {}, new_replicas={2: position})}, now)

@@ -16,20 +16,20 @@ FAULTS = {
 
 
 @pytest.mark.parametrize("fact", FAULTS)
-def test_a_successor_candidates_fault_outweighs_all_lesser_faults_and_list_order(fact):
+def test_the_next_leader_is_chosen_by_comparing_the_most_serious_fault_of_each_candidate(fact):
     lesser = list(FAULTS)[list(FAULTS).index(fact) + 1 :]
     preferred = Candidate("a", **{fact: FAULTS[fact]})
     other = Candidate("b", **{each: FAULTS[each] for each in lesser})
     assert best_successor([preferred, other]) == "b"
 
 
-def test_the_candidate_with_fewer_cut_links_wins():
+def test_the_candidate_with_the_fewest_broken_links_is_chosen_as_the_next_leader():
     assert best_successor([Candidate("a", cut_links=2), Candidate("b", cut_links=1)]) == "b"
 
 
 @pytest.mark.parametrize("faults", [{}, FAULTS], ids=["healthy", "poor"])
 @pytest.mark.parametrize("nodes", ["ab", "ba"])
-def test_the_first_of_equal_candidates_wins(nodes, faults):
+def test_the_first_listed_candidate_is_chosen_as_the_next_leader_in_a_tie(nodes, faults):
     assert best_successor(Candidate(node, **faults) for node in nodes) == nodes[0]
 
 

@@ -22,7 +22,7 @@ def backlog(mib, group=1, leader="n1", has_snapshot=False):
     ],
 )
 @pytest.mark.parametrize("is_fixed", [False, True])
-def test_a_deadline_that_is_not_fixed_counts_from_the_last_progress(reports, last_progress_at, is_fixed):
+def test_catch_up_progress_extends_the_deadline_unless_the_deadline_is_fixed(reports, last_progress_at, is_fixed):
     deadline = ProgressDeadline(30, 0, is_fixed=is_fixed)
     for now, report in enumerate(reports, 1):
         deadline.observe([report], now)

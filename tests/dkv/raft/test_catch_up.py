@@ -119,7 +119,7 @@ def test_adding_a_learner_does_not_time_out_while_it_downloads_a_snapshot():
 
 
 @pytest.mark.slow
-def test_the_log_kept_for_a_lagging_follower_is_limited_to_catch_up_bytes():
+def test_the_log_kept_for_a_lagging_follower_is_capped_at_the_configured_size():
     stage = returning(catch_up_bytes=100_000)
     stage.isolate(C)
     sizes = [flood(stage, 10) or stage[A].status().log_bytes for _ in range(40)]
@@ -187,7 +187,7 @@ def test_a_follower_abandons_a_snapshot_that_appends_have_made_unnecessary(is_se
     stage.reckon()
 
 
-def test_a_leader_lists_a_follower_as_straggler_while_its_snapshot_is_stalled():
+def test_a_leader_reports_a_follower_as_lagging_while_the_snapshot_transfer_is_stalled():
     stage = returning()
     stage[A].state._sender.answer = lambda *_: None
     stage.run(70)
@@ -197,7 +197,7 @@ def test_a_leader_lists_a_follower_as_straggler_while_its_snapshot_is_stalled():
     assert stage[A].status().stragglers == ()
 
 
-def test_catch_up_counters_stay_zero_until_a_follower_needs_several_small_appends():
+def test_catch_up_counters_record_short_appends_and_full_send_windows_for_a_lagging_follower():
     stage = Stage(A, B, C, options=replace(OPTIONS, append_bytes=1, window_bytes=800))
     stage.elect(A, B, C)
     stage.write(A, "larger than an append", padding=500)

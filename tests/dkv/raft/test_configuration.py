@@ -24,7 +24,7 @@ def test_a_membership_change_is_encoded_exactly_as_pickle_encodes_it(op, node):
 
 
 @given(node=NODES, data=st.data())
-def test_a_modified_membership_change_decodes_only_if_it_is_still_canonical(node, data):
+def test_a_membership_change_with_an_altered_byte_is_refused_or_encodes_to_the_same_bytes(node, data):
     command = encode_change("add", node)
     position = data.draw(st.integers(0, len(command) - 1))
     byte = data.draw(st.integers(0, 255))
@@ -93,7 +93,7 @@ def changes(*pairs, first_index=2):
         ((A, B), [("add", B), ("rem", C)], (A, B)),
     ],
 )
-def test_fold_applies_all_membership_changes_to_the_base_voters(base, pairs, voters):
+def test_the_voter_list_results_from_applying_all_logged_membership_changes_in_order(base, pairs, voters):
     entries = [*GENESIS, *changes(*pairs), Entry(b"\x00x", 99, 1)]
     assert fold(base, entries) == voters
 
@@ -106,7 +106,7 @@ def test_reapplying_the_latest_membership_changes_leaves_the_voters_unchanged(pa
     assert set(fold(after, entries[repeated:])) == set(after)
 
 
-def test_voters_at_an_index_ignores_later_membership_changes():
+def test_the_voter_list_at_a_log_index_ignores_later_membership_changes():
     entries = [*GENESIS, *changes(("add", B), ("add", C), ("rem", A))]
     assert [voters_at((A,), entries, index) for index in (0, 1, 2, 3, 4)] == [
         (A,), (A,), (A, B), (A, B, C), (B, C),

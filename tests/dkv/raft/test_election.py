@@ -56,7 +56,7 @@ class Stand:
 PRE_VOTE = PreVote(TERM, TERM + 1, 3, TERM)
 
 
-def test_an_election_timeout_sends_pre_votes_to_all_voters_without_campaigning():
+def test_an_election_timeout_sends_pre_vote_requests_instead_of_starting_an_election():
     stand = Stand()
     assert stand.step_when_due() == []
     assert stand.sent == [(B, PRE_VOTE), (C, PRE_VOTE)]
@@ -72,7 +72,7 @@ def test_an_election_timeout_sends_pre_votes_to_all_voters_without_campaigning()
         pytest.param(PreVoteReply(TERM, TERM, True), False, id="granted for another term"),
     ],
 )
-def test_a_pre_vote_of_a_majority_begins_the_election(reply, campaigns):
+def test_an_election_starts_once_a_majority_has_granted_the_pre_vote(reply, campaigns):
     stand = Stand()
     stand.step_when_due()
     stand.candidate.on_pre_vote_reply(B, reply)
@@ -91,7 +91,7 @@ def test_a_leader_or_a_non_voter_never_starts_an_election(role):
     assert stand.step() == [], "nor later, when it may"
 
 
-def test_a_sole_voter_campaigns_immediately_without_any_link():
+def test_the_only_voter_of_a_cluster_starts_an_election_immediately():
     stand = Stand((A,))
     stand.up = False
     assert stand.step() == [("campaign",)]
@@ -99,7 +99,7 @@ def test_a_sole_voter_campaigns_immediately_without_any_link():
     assert recovered_slowly.step(slept_s=5.0) == [("campaign",)]
 
 
-def test_a_node_without_any_link_does_not_campaign_even_after_winning_a_pre_vote():
+def test_a_node_without_peer_connections_starts_no_election_even_after_winning_a_pre_vote():
     stand = Stand()
     stand.step_when_due()
     stand.candidate.on_pre_vote_reply(B, PreVoteReply(TERM, TERM + 1, True))
@@ -126,7 +126,7 @@ def test_the_election_timer_restarts_after_a_long_process_pause():
         pytest.param(PreVote(TERM - 1, TERM, 3, TERM), False, id="for a term that is there already"),
     ],
 )
-def test_a_pre_vote_is_granted_or_refused_by_comparing_the_logs(request_, granted):
+def test_a_pre_vote_is_granted_only_if_the_candidates_log_is_up_to_date(request_, granted):
     stand = Stand()
     stand.candidate.on_pre_vote(B, request_)
     assert stand.sent == [(B, PreVoteReply(TERM, request_.next_term, granted))]
@@ -134,7 +134,7 @@ def test_a_pre_vote_is_granted_or_refused_by_comparing_the_logs(request_, grante
 
 
 @pytest.mark.parametrize("loyal_to", [A, B])
-def test_a_node_with_a_leader_refuses_pre_votes_and_votes_except_for_a_transfer(loyal_to):
+def test_a_node_with_a_live_leader_refuses_to_vote_except_in_a_leadership_transfer(loyal_to):
     stand = Stand(leader=loyal_to)
     if loyal_to == B:
         stand.candidate.heard_leader()
@@ -163,7 +163,7 @@ def test_each_voters_vote_is_passed_to_pysyncobj_only_once():
 @pytest.mark.parametrize(
     ("sender", "term", "stands"), [(B, TERM, True), (C, TERM, False), (B, TERM - 1, False), (B, TERM + 1, False)]
 )
-def test_timeout_now_starts_an_election_only_if_sent_by_the_current_leader(sender, term, stands):
+def test_a_timeout_now_message_starts_an_election_only_if_the_current_leader_sent_it(sender, term, stands):
     stand = Stand(leader=B)
     stand.candidate.on_timeout_now(sender, TimeoutNow(term))
     assert stand.step() == ([("campaign",)] if stands else [])
@@ -275,7 +275,7 @@ def test_votes_are_refused_for_the_minimum_election_timeout_after_leader_contact
     assert timer.refuses_votes(NOW) is loyal
 
 
-def test_an_election_is_due_after_only_a_short_jitter_when_the_leaders_process_ends():
+def test_an_election_starts_after_a_short_random_delay_when_the_leader_process_exits():
     timer, deadlines = elections(), set()
     for _ in range(20):
         timer.heard_leader(NOW)
@@ -322,7 +322,7 @@ def test_a_pre_vote_is_won_by_a_majority_of_the_voters_for_its_term(grants, vote
     assert not timer.pre_vote_won(voters), "won twice"
 
 
-def test_a_new_pre_vote_forgets_the_grants_of_the_last():
+def test_a_new_pre_vote_round_does_not_count_grants_from_the_previous_round():
     timer = elections()
     timer.begin_pre_vote(2, A, NOW)
     timer.granted(2, B)
@@ -330,7 +330,7 @@ def test_a_new_pre_vote_forgets_the_grants_of_the_last():
     assert not timer.pre_vote_won((A, B, C))
 
 
-def test_a_grant_without_a_running_pre_vote_does_not_win_one():
+def test_a_pre_vote_grant_is_ignored_when_no_pre_vote_is_running():
     timer = elections()
     timer.granted(2, B)
     assert not timer.pre_vote_won((A,))
@@ -345,7 +345,7 @@ def test_a_pre_vote_from_the_current_leader_is_treated_as_loss_of_the_leader(sen
 
 
 @pytest.mark.parametrize(("last_index", "gives_way"), [(3, False), (4, True)])
-def test_one_of_two_followers_with_simultaneous_pre_votes_yields_but_only_once(last_index, gives_way):
+def test_in_simultaneous_pre_votes_the_follower_with_the_shorter_log_withdraws_once(last_index, gives_way):
     stand = Stand(leader=C)
     stand.elections.lost_leader(stand.time)
     for wanted in (gives_way, False):

@@ -144,7 +144,7 @@ JUDGED = Judged(append(5, 2), 7, mismatch=False)
         pytest.param((5, True, False), None, (5, True, False), id="no append is being answered"),
     ],
 )
-def test_an_append_reply_acknowledges_no_more_than_the_append_has_proven(reply, judged, sent):
+def test_an_append_reply_acknowledges_only_entries_known_to_match_the_leaders_log(reply, judged, sent):
     assert Guard(A).judge_reply(AppendReply(TERM, *reply), judged, 3) == AppendReply(TERM, *sent)
 
 
@@ -198,7 +198,7 @@ def histories(draw):
 
 
 @given(histories())
-def test_pysyncobj_behind_the_guard_handles_appends_as_figure_2_of_the_raft_paper(history):
+def test_guarded_pysyncobj_handles_appends_as_the_raft_paper_specifies(history):
     leader, ours, commit, start, end, leader_commit = history
     message = append(start, leader[start], leader[start + 1 : end + 1], leader_commit)
     judged = Guard(A).judge_append(message, Terms(*ours), commit)

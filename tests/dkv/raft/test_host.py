@@ -242,14 +242,14 @@ TURN = ["hand over", "tick", "commit"]
 
 
 @pytest.mark.asyncio
-async def test_a_turn_sends_replies_only_after_the_disk_commit(scene: Scene) -> None:
+async def test_replies_are_sent_only_after_the_disk_commit(scene: Scene) -> None:
     scene.host.deliver("n2.bb", GROUP, encode(HigherTerm(term=3)))
     await scene.wait(lambda: scene.host.turns == 2)
     assert scene.diary == ["receive n2.bb", *TURN, "send n2.bb 1", "settle"]
 
 
 @pytest.mark.asyncio
-async def test_messages_that_need_no_durability_are_sent_before_the_disk_commit(scene: Scene) -> None:
+async def test_messages_that_do_not_depend_on_saved_state_are_sent_before_the_disk_commit(scene: Scene) -> None:
     scene.replica.early.append(("n3.cc", HigherTerm(term=3)))
     scene.host.deliver("n2.bb", GROUP, encode(HigherTerm(term=3)))
     await scene.wait(lambda: scene.host.turns == 2)
@@ -257,7 +257,7 @@ async def test_messages_that_need_no_durability_are_sent_before_the_disk_commit(
 
 
 @pytest.mark.asyncio
-async def test_a_turn_passes_the_send_and_answer_fault_points_in_order() -> None:
+async def test_fault_injection_points_for_sending_and_answering_are_reached_in_order() -> None:
     scene = Scene(with_points=True)
     await scene.fresh()
     scene.host.deliver("n2.bb", GROUP, encode(HigherTerm(term=3)))
@@ -268,7 +268,7 @@ async def test_a_turn_passes_the_send_and_answer_fault_points_in_order() -> None
 
 
 @pytest.mark.asyncio
-async def test_events_queued_before_a_turn_are_handled_in_order_with_one_commit(scene: Scene) -> None:
+async def test_queued_events_are_handled_in_order_and_share_one_disk_commit(scene: Scene) -> None:
     async def links() -> None:
         scene.host.peer_up("n2.bb")
         scene.host.deliver("n2.bb", GROUP, encode(HigherTerm(term=3)))
@@ -283,7 +283,7 @@ async def test_events_queued_before_a_turn_are_handled_in_order_with_one_commit(
 
 
 @pytest.mark.asyncio
-async def test_the_host_runs_further_turns_only_while_a_replica_has_more_work(scene: Scene) -> None:
+async def test_the_raft_loop_keeps_running_only_while_a_replica_has_work(scene: Scene) -> None:
     scene.replica.busy_turns = 3
     scene.host.wake()
     await scene.wait(lambda: scene.host.turns == 5)
@@ -292,7 +292,7 @@ async def test_the_host_runs_further_turns_only_while_a_replica_has_more_work(sc
 
 
 @pytest.mark.asyncio
-async def test_a_turn_touches_only_groups_with_work(scene: Scene) -> None:
+async def test_the_raft_loop_skips_groups_that_have_no_work(scene: Scene) -> None:
     other = FakeReplica([])
     other.group = 2
     scene.host.add(other, FakeSource())
@@ -317,7 +317,7 @@ async def test_a_group_is_removed_only_after_background_file_work_has_finished(s
 
 
 @pytest.mark.asyncio
-async def test_removing_a_group_fails_its_queued_requests_and_spares_other_groups(scene: Scene) -> None:
+async def test_removing_a_group_fails_only_the_queued_requests_of_that_group(scene: Scene) -> None:
     other, moved = FakeReplica([]), ShuttingDown("It moves.")
     other.group, scene.replica.close = 2, lambda error: ()
     scene.host.add(other, FakeSource())
@@ -351,7 +351,7 @@ async def test_groups_can_be_added_and_removed_while_a_slow_disk_is_always_busy(
 
 
 @pytest.mark.asyncio
-async def test_an_expired_replica_timer_triggers_a_turn(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_expired_replica_timer_wakes_the_raft_loop(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     timers = iter([MonotonicClock().now() + 0.02])
     monkeypatch.setattr(scene.replica, "next_timer", lambda: next(timers, float("inf")))
     scene.host.wake()
@@ -382,7 +382,7 @@ async def test_a_full_inbox_drops_frames(scene: Scene, monkeypatch: pytest.Monke
 
 
 @pytest.mark.asyncio
-async def test_a_full_disk_stalls_the_turn_until_a_retried_commit_succeeds(
+async def test_a_full_disk_stalls_the_raft_loop_until_a_retried_commit_succeeds(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(host_module, "STALL_RETRY_S", 0.02)
@@ -425,7 +425,7 @@ async def test_the_event_loop_is_not_blocked_by_commits_to_a_disk_known_to_be_sl
 
 
 @pytest.mark.asyncio
-async def test_a_slow_threaded_commit_under_cpu_contention_is_remeasured_on_the_event_loop(
+async def test_disk_speed_is_measured_again_on_the_event_loop_if_cpu_load_slowed_the_commit_thread(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     at_once = {"COMMIT_S_MAX": -1.0, "CONTENDED_SHARE": 1e-6, "CHECK_FACTOR": 0.0, "CHECK_INTERVAL_S_MIN": 0.0}
@@ -471,7 +471,7 @@ async def test_reads_go_on_while_a_slow_commit_runs(scene: Scene, monkeypatch: p
 
 
 @pytest.mark.asyncio
-async def test_an_append_reply_releases_earlier_entries_while_a_slow_commit_runs(scene: Scene) -> None:
+async def test_results_of_earlier_entries_are_delivered_while_a_slow_disk_commit_is_running(scene: Scene) -> None:
     scene.host.flush_times.quickest_s = 0.002
     scene.storage.may_end.clear()
     scene.host.wake()
@@ -487,7 +487,7 @@ async def test_an_append_reply_releases_earlier_entries_while_a_slow_commit_runs
 
 
 @pytest.mark.asyncio
-async def test_a_turn_that_writes_nothing_needs_no_thread(scene: Scene) -> None:
+async def test_a_commit_with_nothing_to_write_does_not_use_a_background_thread(scene: Scene) -> None:
     threads = []
     scene.host.flush_times.quickest_s = 0.002
     scene.storage.has_work = lambda: False
@@ -498,7 +498,7 @@ async def test_a_turn_that_writes_nothing_needs_no_thread(scene: Scene) -> None:
 
 
 @pytest.mark.asyncio
-async def test_reads_are_served_without_running_a_turn(scene: Scene) -> None:
+async def test_reads_are_served_without_an_iteration_of_the_raft_loop(scene: Scene) -> None:
     scene.replica.serve_reads = lambda: scene.replica.early.append(("n2.bb", ReadProbe(1, 8)))
     scene.host.deliver("n2.bb", GROUP, encode(ReadProbeReply(1, 7)))
     scene.host.wake_reads(GROUP)
@@ -507,7 +507,7 @@ async def test_reads_are_served_without_running_a_turn(scene: Scene) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_read_triggers_a_turn_if_the_current_term_is_not_yet_on_disk(scene: Scene) -> None:
+async def test_a_read_wakes_the_raft_loop_if_the_current_term_is_not_yet_on_disk(scene: Scene) -> None:
     scene.replica.is_term_durable = False
     scene.host.wake_reads(GROUP)
     await scene.wait(lambda: scene.host.turns == 2)
@@ -515,7 +515,7 @@ async def test_a_read_triggers_a_turn_if_the_current_term_is_not_yet_on_disk(sce
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("commits", [False, True])
-async def test_an_append_reply_triggers_a_turn_only_if_it_commits_an_entry(scene: Scene, commits: bool) -> None:
+async def test_an_append_reply_wakes_the_raft_loop_only_if_it_commits_an_entry(scene: Scene, commits: bool) -> None:
     scene.replica.needs_turn = lambda: commits
     scene.host.deliver("n2.bb", GROUP, encode(AppendReply(1, 5, success=True, reset=False)))
     assert scene.diary == ["receive n2.bb"]
@@ -525,7 +525,7 @@ async def test_an_append_reply_triggers_a_turn_only_if_it_commits_an_entry(scene
 
 
 @pytest.mark.asyncio
-async def test_a_broken_invariant_between_turns_ends_the_node(scene: Scene) -> None:
+async def test_a_fatal_error_while_receiving_a_message_stops_the_node(scene: Scene) -> None:
     def receive(sender: NodeId, message: Message) -> None:
         raise FatalError("broken")
 
@@ -578,7 +578,7 @@ async def test_storage_enters_space_saving_mode_on_a_nearly_full_disk_without_cl
 
 
 @pytest.mark.asyncio
-async def test_free_space_is_checked_again_after_check_bytes_have_been_written(scene: Scene) -> None:
+async def test_free_disk_space_is_measured_again_after_a_fixed_amount_of_data_is_written(scene: Scene) -> None:
     scene.host.space.check()
     scene.storage.free = 999
     scene.host.space.check(disk_space.CHECK_BYTES)
@@ -609,7 +609,7 @@ def test_a_write_too_large_for_the_free_space_does_not_block_smaller_writes() ->
         pytest.param(5000, 4000, Room.DELETES, Room.ALL, id="deletes have made it small enough"),
     ],
 )
-def test_allowed_operations_depend_on_free_space_checkpoint_size_and_previous_state(
+def test_fewer_kinds_of_writes_are_allowed_as_free_disk_space_shrinks(
     free: int, checkpoint: int, before: Room, room: Room
 ) -> None:
     assert room_on(free, 1000, checkpoint, before) is room
@@ -618,7 +618,7 @@ def test_allowed_operations_depend_on_free_space_checkpoint_size_and_previous_st
 @pytest.mark.parametrize("error", [FatalError("fsync lied"), AssertionError("two leaders"), KeyError("bug")])
 @pytest.mark.parametrize("where", ["tick", "commit"])
 @pytest.mark.asyncio
-async def test_a_fatal_error_in_a_turn_stops_the_node_without_sending_any_message(
+async def test_a_fatal_error_in_the_raft_loop_stops_the_node_before_any_message_is_sent(
     scene: Scene, error: Exception, where: str
 ) -> None:
     if where == "tick":
@@ -635,7 +635,7 @@ async def test_a_fatal_error_in_a_turn_stops_the_node_without_sending_any_messag
 
 
 @pytest.mark.asyncio
-async def test_a_timed_out_change_has_unknown_outcome_and_a_timed_out_read_is_not_applied(scene: Scene) -> None:
+async def test_a_timeout_is_reported_as_unknown_outcome_for_a_change_and_not_applied_for_a_read(scene: Scene) -> None:
     scene.replica.answers = False
     now = MonotonicClock().now()
     with pytest.raises(Timeout) as write:
@@ -658,7 +658,7 @@ async def test_a_request_queued_during_a_disk_stall_times_out_as_not_applied(sce
 
 
 @pytest.mark.asyncio
-async def test_results_and_errors_of_background_work_are_delivered_in_a_turn(scene: Scene) -> None:
+async def test_results_and_errors_of_background_work_are_delivered_by_the_raft_loop(scene: Scene) -> None:
     def fail() -> None:
         raise OSError("no")
 
@@ -673,7 +673,7 @@ async def test_results_and_errors_of_background_work_are_delivered_in_a_turn(sce
 
 
 @pytest.mark.asyncio
-async def test_stopping_the_host_fails_pending_requests_and_runs_no_more_turns(scene: Scene) -> None:
+async def test_stopping_the_host_fails_pending_requests_and_ends_the_raft_loop(scene: Scene) -> None:
     scene.replica.answers = False
     write = asyncio.ensure_future(scene.host.add_voter(GROUP, "n3.cc", soon()))
     await scene.wait(lambda: scene.host.turns == 2)
@@ -688,7 +688,7 @@ async def test_stopping_the_host_fails_pending_requests_and_runs_no_more_turns(s
 
 
 @pytest.mark.asyncio
-async def test_after_turn_callbacks_run_after_the_turn_has_settled(scene: Scene) -> None:
+async def test_registered_callbacks_run_at_the_very_end_of_a_raft_loop_iteration(scene: Scene) -> None:
     scene.host.after_turn.append(lambda: scene.diary.append("after"))
     scene.host.wake()
     await scene.wait(lambda: "after" in scene.diary)
@@ -703,7 +703,7 @@ def stopped_clock(scene: Scene) -> SimpleNamespace:
 
 @pytest.mark.parametrize(("pass_s", "passes"), [(0.0, LINGER_PASSES_MAX), (0.02, 2)])
 @pytest.mark.asyncio
-async def test_a_turn_is_delayed_while_writes_keep_arriving_but_only_up_to_a_limit(
+async def test_the_raft_loop_waits_a_limited_time_for_more_writes_while_they_keep_arriving(
     scene: Scene, pass_s, passes
 ) -> None:
     clock = stopped_clock(scene)
@@ -717,7 +717,7 @@ async def test_a_turn_is_delayed_while_writes_keep_arriving_but_only_up_to_a_lim
 
 
 @pytest.mark.asyncio
-async def test_a_delayed_turn_starts_after_two_event_loop_passes_without_a_write(scene: Scene) -> None:
+async def test_the_raft_loop_stops_waiting_for_more_writes_after_two_idle_event_loop_passes(scene: Scene) -> None:
     stopped_clock(scene)
     scene.host.wake()
     scene.host.linger()
@@ -729,7 +729,7 @@ async def test_a_delayed_turn_starts_after_two_event_loop_passes_without_a_write
 
 
 @pytest.mark.asyncio
-async def test_a_read_probe_is_answered_without_a_turn_unless_a_full_disk_stalls_the_node(scene: Scene) -> None:
+async def test_a_read_probe_is_answered_immediately_unless_a_full_disk_stalls_the_node(scene: Scene) -> None:
     scene.replica.term = 1
     scene.host.deliver("n2.bb", GROUP, encode(ReadProbe(1, 1)))
     assert scene.diary == ["send n2.bb 1"]
@@ -742,7 +742,7 @@ async def test_a_read_probe_is_answered_without_a_turn_unless_a_full_disk_stalls
 
 
 @pytest.mark.asyncio
-async def test_now_and_then_callbacks_run_after_an_explicitly_requested_turn(scene: Scene) -> None:
+async def test_periodic_callbacks_also_run_when_the_raft_loop_is_woken_explicitly(scene: Scene) -> None:
     scene.host.now_and_then.append(lambda: scene.diary.append("now and then"))
     scene.host.wake()
     await scene.wait(lambda: "now and then" in scene.diary)
@@ -759,7 +759,7 @@ async def test_now_and_then_callbacks_run_after_an_explicitly_requested_turn(sce
     ],
 )
 @pytest.mark.asyncio
-async def test_a_partly_received_frame_counts_as_contact_only_if_it_is_an_append_or_snapshot(
+async def test_a_partly_received_message_counts_as_leader_contact_only_for_appends_and_snapshots(
     scene, group, message, counts
 ):
     scene.host.channels[99] = SimpleNamespace()

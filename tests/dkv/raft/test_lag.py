@@ -17,7 +17,7 @@ def test_a_followers_state_is_current_as_of_the_last_commit_index_it_has_applied
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_a_trailing_followers_staleness_is_never_understated_nor_much_overstated(seed):
+def test_a_lagging_follower_estimates_its_staleness_conservatively_but_closely(seed):
     rng = random.Random(seed)
     lag = Lag()
     commits = [0, 0, 0]
@@ -40,7 +40,9 @@ def test_a_trailing_followers_staleness_is_never_understated_nor_much_overstated
     ],
     ids=["heartbeats", "after a cut", "after two cuts", "heartbeats again"],
 )
-def test_messages_right_after_a_silence_are_assumed_delayed_since_it_began(times: list[float], since: float) -> None:
+def test_messages_arriving_after_a_gap_in_leader_contact_are_assumed_to_be_as_old_as_the_gap(
+    times: list[float], since: float
+) -> None:
     lag = Lag()
     for now in times:
         lag.heard(10, 10, now)

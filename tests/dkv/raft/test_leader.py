@@ -55,7 +55,7 @@ def test_a_proposal_refused_by_pysyncobj_fails_as_not_applied_and_retryable(stan
     assert (waiter.error.outcome, waiter.error.retryable) == (Outcome.NOT_APPLIED, True)
 
 
-def test_a_deposed_leader_fails_submitted_proposals_as_unknown_and_queued_as_not_applied(stand):
+def test_losing_leadership_fails_submitted_proposals_as_unknown_and_queued_ones_as_not_applied(stand):
     handed = stand.add(b"handed")
     stand.proposals.hand_over()
     waiting = stand.add(b"waiting")

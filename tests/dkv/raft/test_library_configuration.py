@@ -35,7 +35,7 @@ def test_restarting_pysyncobj_leaves_the_stored_log_unchanged():
     assert member.library.others == {B, D}
 
 
-def test_a_restart_reapplies_the_committed_entries_after_the_logs_base():
+def test_a_restart_applies_the_committed_entries_remaining_in_the_log_again():
     member = Member(disk=restarted_disk())
     assert [index for index, _, _ in member.take("applied")] == [6, 7]
     assert member.library.applied_index == 7
@@ -112,7 +112,7 @@ def test_a_leaders_own_membership_change_takes_effect_on_append():
     assert ends == [("result 3", FAIL_REASON.SUCCESS)]
 
 
-def test_applying_an_appended_membership_change_does_not_execute_it_again():
+def test_a_membership_change_is_not_executed_a_second_time_when_its_entry_is_applied():
     member = Member()
     member.append(Entry(encode_change("add", D), 2, 1), Entry(encode_change("rem", D), 3, 1), commit=2)
     member.tick()

@@ -103,14 +103,14 @@ def test_violating_a_raft_invariant_in_the_log_fails_an_explanatory_assertion(di
         call(log)
 
 
-def test_truncating_the_logs_base_entries_fails_an_assertion():
+def test_truncating_the_first_two_entries_of_a_trimmed_log_fails_an_assertion():
     log = log_of(1, 1, 1, 1)
     log.trim_to(3)
     with pytest.raises(AssertionError, match="would drop the base of 3"):
         log.truncate_from(4)
 
 
-def test_loading_a_log_without_its_two_base_entries_fails_an_assertion():
+def test_loading_a_log_with_fewer_than_two_entries_fails_an_assertion():
     with pytest.raises(AssertionError, match="at least its two base entries"):
         Log(Disk((A,)), LoggedState([GENESIS[0]], 0, None, 0, (A,)))
 

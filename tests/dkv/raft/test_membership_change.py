@@ -85,7 +85,7 @@ def test_a_second_membership_change_is_refused_while_the_first_is_running(stand,
     assert f"under way (rem {C})" in waiter.error.message
 
 
-def test_a_removal_is_proposed_at_once_and_the_removed_voter_briefly_stays_a_learner(stand):
+def test_a_removed_voter_stays_a_learner_for_a_short_grace_period(stand):
     waiter = stand.begin("rem", C)
     assert stand.step() == [REMOVE_C]
     assert stand.step() == [], "once"
@@ -107,7 +107,7 @@ def test_a_joiner_starts_as_a_learner_and_becomes_a_voter_once_caught_up(stand):
     assert waiter.succeeded
 
 
-def test_even_with_a_short_log_a_joiner_must_acknowledge_an_entry_before_promotion(stand):
+def test_a_joining_node_must_acknowledge_at_least_one_entry_before_it_becomes_a_voter(stand):
     stand.library.commit_index = 3
     stand.begin("add", D)
     stand.step()
@@ -138,7 +138,7 @@ def test_a_removal_does_not_wait_for_a_joiner_that_is_catching_up(stand):
     assert joining.end is None
 
 
-def test_removing_a_joiner_cancels_its_addition(stand):
+def test_removing_a_node_that_is_still_joining_cancels_the_join(stand):
     joining = stand.begin("add", D)
     stand.step()
     assert stand.begin("rem", D).succeeded
@@ -166,7 +166,7 @@ def test_a_joiner_that_stops_answering_after_catching_up_is_not_promoted(stand):
 
 
 @pytest.mark.parametrize(("round_s", "calls"), [(0.3, ADD_D), (0.7, [])])
-def test_a_joiner_one_catch_up_round_behind_is_promoted_only_if_the_round_was_short(stand, round_s, calls):
+def test_a_joining_node_becomes_a_voter_only_if_its_last_catch_up_round_was_short(stand, round_s, calls):
     stand.begin("add", D)
     stand.step()
     stand.library.commit_index = 1000
@@ -181,7 +181,7 @@ def test_a_refused_removal_does_not_cancel_a_pending_addition(stand):
     assert joining.end is None
 
 
-def test_a_change_denied_before_the_terms_first_entry_is_proposed_again(stand):
+def test_a_membership_change_denied_right_after_an_election_is_proposed_again(stand):
     waiter = stand.begin("rem", C)
     stand.step()
     stand.library.end_proposal(None, FAIL_REASON.REQUEST_DENIED)
@@ -197,7 +197,7 @@ def test_a_change_discarded_by_a_new_leader_fails_with_leadership_lost(stand):
     assert not stand.changes.is_pending
 
 
-def test_a_deposed_leader_detaches_its_learners_and_fails_the_change_as_unknown(stand):
+def test_losing_leadership_fails_a_pending_membership_change_with_an_unknown_outcome(stand):
     waiter = stand.begin("rem", C)
     stand.step()
     stand.learners.attach(D)
@@ -216,14 +216,14 @@ def test_a_change_that_is_appended_but_not_committed_is_not_reported_as_done(sta
     assert not stand.begin("add", D).succeeded
 
 
-def test_attaching_and_detaching_a_learner_without_a_link_does_not_call_pysyncobj(stand):
+def test_pysyncobj_is_not_called_for_a_learner_that_is_not_connected(stand):
     stand.learners.attach(E)
     assert E in stand.learners
     stand.learners.detach(E)
     assert (stand.library.calls, stand.learners.all()) == ([], ())
 
 
-def test_reattaching_a_temporary_learner_without_a_deadline_cancels_its_expiry(stand):
+def test_a_temporary_learner_becomes_permanent_when_it_is_attached_again_without_a_deadline(stand):
     stand.learners.attach(D, until=NOW)
     stand.learners.attach(D)
     stand.learners.detach_expired(NOW + 1000)

@@ -54,12 +54,12 @@ def test_every_message_type_survives_encoding_and_decoding(kind, data):
 
 
 @given(MESSAGES)
-def test_name_of_returns_the_type_name_of_an_encoded_message(message):
+def test_the_type_name_can_be_read_from_an_encoded_message(message):
     assert name_of(encode(message)) == type(message).__name__ in NAMES.values()
 
 
 @pytest.mark.parametrize("data", [b"", b"\x93", b"\x93\xff\x00"])
-def test_name_of_returns_an_empty_string_for_bytes_that_are_not_a_message(data):
+def test_the_type_name_is_empty_for_bytes_that_are_not_a_message(data):
     assert name_of(data) == ""
 
 
@@ -163,7 +163,7 @@ def test_all_byte_values_in_a_snapshot_chunk_survive_encoding_and_decoding():
     ("round_", "meaning"),
     [(0, Receiving(3)), (1, ReadProbeReply(3, 1)), (RECEIPT + 7, Receipt(3, RECEIPT + 7))],
 )
-def test_the_round_number_of_a_probe_reply_determines_its_decoded_type(round_, meaning):
+def test_reserved_round_numbers_in_a_read_probe_reply_decode_as_other_message_types(round_, meaning):
     data = encode(ReadProbeReply(3, round_))
     assert decode(data) == meaning
     assert encode(meaning) == data

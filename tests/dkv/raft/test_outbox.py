@@ -62,7 +62,7 @@ def test_a_snapshot_notice_is_sent_once_per_turn_after_the_earlier_appends():
     assert not outbox.has_notice(B)
 
 
-def test_any_reply_ends_a_pause_but_only_an_acknowledgement_opens_the_window():
+def test_a_full_send_window_admits_new_entries_only_after_an_acknowledgement():
     outbox = Outbox(OPTIONS)
     pauses = [outbox.append(B, append(previous, previous + 3), NOW) for previous in (1, 4, 7, 10, 13)]
     assert pauses == [False, False, False, False, True]
@@ -77,7 +77,7 @@ def test_any_reply_ends_a_pause_but_only_an_acknowledgement_opens_the_window():
     assert outbox.take_resumed(NOW + 100) == []
 
 
-def test_a_pause_without_an_answer_ends_after_a_heartbeat():
+def test_paused_sending_resumes_after_one_heartbeat_interval_if_the_peer_does_not_reply():
     outbox = outbox_with(*(append(previous, previous + 3) for previous in (1, 4, 7, 10, 13)))
     assert outbox.take_resumed(NOW + OPTIONS.heartbeat_s * 0.9) == []
     assert outbox.take_resumed(NOW + OPTIONS.heartbeat_s) == [B]
@@ -105,7 +105,7 @@ def test_a_broken_link_drops_only_the_messages_queued_for_that_peer():
     assert outbox.take() == [(C, Vote(TERM)), (C, append(1, 3)), (C, append(3, 5)), (B, append(1, 5))]
 
 
-def test_only_appends_and_notices_are_sent_before_the_commit_and_only_in_a_durable_term():
+def test_only_appends_and_snapshot_notices_are_sent_before_the_disk_commit():
     outbox = outbox_with(append(1, 3))
     outbox.put(C, Vote(TERM))
     outbox.put(C, AppendReply(TERM, 3, success=True, reset=False))

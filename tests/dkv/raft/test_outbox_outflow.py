@@ -28,7 +28,7 @@ def append(previous, last, *, term=TERM, commit=0, quiet=False):
         pytest.param(10, append(5, 8, commit=4), append(5, 5, commit=4), id="a full window always asks for a reply"),
     ],
 )
-def test_a_commit_only_append_asks_for_no_reply_unless_the_window_is_full(window_bytes, offered, sent):
+def test_an_append_without_entries_requests_a_reply_only_if_the_send_window_is_full(window_bytes, offered, sent):
     flow = Outflow(Window(window_bytes, LinkRate()))
     assert flow.admit(append(1, 5), 0) == append(1, 5)
     assert flow.admit(offered, 0) == sent

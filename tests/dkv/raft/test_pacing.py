@@ -37,11 +37,11 @@ def paced(ran_s, waited_s, writes):
         "no word from the system",
     ],
 )
-def test_proposals_are_paced_only_on_a_node_that_waits_for_cpu_time(ran_s, waited_s, writes, period_s):
+def test_proposals_are_rate_limited_only_on_a_node_that_is_short_of_cpu_time(ran_s, waited_s, writes, period_s):
     assert paced(ran_s, waited_s, writes).period_s == pytest.approx(period_s)
 
 
-def test_pacing_lets_all_groups_propose_in_one_turn_and_holds_later_turns():
+def test_rate_limiting_admits_proposals_of_all_groups_together_and_delays_later_ones():
     pacing = paced(0.2, 0.8, 100)
     assert not pacing.holds(11.0, 7)
     pacing.proposed(11.0, 7, 100)

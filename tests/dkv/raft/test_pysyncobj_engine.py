@@ -71,7 +71,7 @@ def test_a_followers_proposal_is_not_forwarded_to_the_leader():
 
 
 @pytest.mark.parametrize("leader_known", [False, True])
-def test_campaign_starts_an_election_in_the_next_tick(leader_known):
+def test_calling_campaign_starts_an_election_in_the_next_tick(leader_known):
     member = Member()
     member.library.connected(B)
     if leader_known:
@@ -125,7 +125,7 @@ def test_adopting_a_higher_term_clears_the_leader_and_casts_no_vote(was_leader):
     assert member.take("sent") == []
 
 
-def test_the_role_change_to_leader_is_reported_before_its_no_op_is_appended():
+def test_a_new_leader_reports_its_role_before_it_appends_the_no_op_entry():
     member = leader()
     became, no_op = member.log.last_index - 1, member.log.entry(member.log.last_index)
     assert (FOLLOWER, CANDIDATE, became) == member.take("role")[0]
@@ -134,7 +134,7 @@ def test_the_role_change_to_leader_is_reported_before_its_no_op_is_appended():
     assert no_op == Entry(NO_OP, became + 1, 1)
 
 
-def test_a_leader_that_no_majority_answers_steps_down():
+def test_a_leader_steps_down_when_it_gets_no_replies_from_a_majority():
     member = established()
     member.library.connected(D, learner=True)
     for _ in range(10):
@@ -182,7 +182,7 @@ def test_a_proposal_is_appended_in_the_next_tick_and_completes_when_applied():
     assert (one, two) == ([("result 3", FAIL_REASON.SUCCESS)], [("result 4", FAIL_REASON.SUCCESS)])
 
 
-def test_a_proposal_whose_index_another_leader_filled_is_discarded():
+def test_a_proposal_overwritten_by_another_leader_is_reported_as_discarded():
     member = established()
     ends = member.propose(b"\x00mine")
     member.tick()
@@ -218,7 +218,7 @@ def test_proposing_a_command_that_pysyncobj_would_fragment_fails_an_assertion():
         leader().library.propose(b"\x00" * FRAGMENT_BYTES, lambda result, reason: None)
 
 
-def test_a_disconnect_during_send_stops_sending_and_resumes_at_the_first_unsent_entry():
+def test_sending_resumes_at_the_first_unsent_entry_after_a_disconnect():
     member = established(connected=(C,))
     for number in range(6):
         member.propose(b"\x00" + b"%d" % number * 99)

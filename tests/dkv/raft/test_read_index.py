@@ -30,7 +30,7 @@ def lead(readers, commit_index=9, voters=VOTERS, now=0.0):
     readers.lead(TERM, commit_index, voters, A, now)
 
 
-def test_a_leader_probes_the_voters_and_serves_a_read_once_its_index_is_applied(readers, sent):
+def test_a_leader_serves_a_read_after_confirming_its_leadership_and_applying_the_read_index(readers, sent):
     waiter = Waiter()
     readers.begin(waiter, leading=True, now=0.0)
     lead(readers)
@@ -50,7 +50,7 @@ def test_a_sole_voter_serves_a_read_without_sending_any_message(readers, sent):
     assert (readers.take_served(9), sent) == ([(waiter, 9)], [])
 
 
-def test_the_next_probe_round_starts_in_the_step_that_completes_the_previous_one(readers, sent):
+def test_the_next_leadership_check_starts_as_soon_as_the_previous_one_completes(readers, sent):
     readers.begin(Waiter(), leading=True, now=0.0)
     lead(readers)
     readers.begin(Waiter(), leading=True, now=0.0)
@@ -70,7 +70,7 @@ def test_a_lost_probe_is_sent_again(readers, sent):
     assert sent == [(B, ReadProbe(TERM, 1)), (C, ReadProbe(TERM, 1))]
 
 
-def test_a_followers_read_request_shares_the_probe_round_and_gets_its_ticket_back(readers, sent):
+def test_a_followers_read_request_shares_a_leadership_check_with_the_leaders_own_reads(readers, sent):
     waiter = Waiter()
     readers.begin(waiter, leading=True, now=0.0)
     readers.asked(D, ReadIndexRequest(TERM, 33), TERM)
@@ -101,7 +101,7 @@ def test_a_pending_read_request_is_resent_to_a_new_leader_immediately(readers, s
     assert readers.take_served(100) == []
 
 
-def test_without_a_leader_a_read_fails_after_read_patience_s(readers, sent):
+def test_a_read_fails_if_no_leader_appears_within_the_configured_waiting_time(readers, sent):
     early, late = Waiter(), Waiter()
     readers.begin(early, leading=False, now=0.0)
     readers.follow(TERM, B, 0.0)
@@ -114,7 +114,7 @@ def test_without_a_leader_a_read_fails_after_read_patience_s(readers, sent):
     assert readers.take_served(4) == [(late, 4)]
 
 
-def test_a_deposed_leader_sends_its_reads_to_the_new_leader_and_ignores_old_rounds(readers, sent):
+def test_a_former_leader_gets_the_index_for_its_pending_reads_from_the_new_leader(readers, sent):
     waiter = Waiter()
     readers.begin(waiter, leading=True, now=0.0)
     readers.asked(D, ReadIndexRequest(TERM, 33), TERM)
@@ -129,7 +129,7 @@ def test_a_deposed_leader_sends_its_reads_to_the_new_leader_and_ignores_old_roun
     assert readers.take_served(100) == [(waiter, 20)], "D asks again by itself"
 
 
-def test_reads_pending_when_a_node_becomes_leader_join_its_probe_rounds(readers, sent):
+def test_a_newly_elected_leader_serves_the_reads_that_were_pending_while_it_was_a_follower(readers, sent):
     asked, waiting = Waiter(), Waiter()
     readers.begin(asked, leading=False, now=0.0)
     readers.follow(TERM - 1, B, 0.0)
@@ -169,7 +169,7 @@ def rounds_with(*readers):
     return rounds
 
 
-def test_a_probe_round_serves_all_earlier_reads_with_the_commit_index_at_its_start():
+def test_a_leadership_check_serves_all_waiting_reads_at_the_commit_index_from_its_start():
     rounds = rounds_with("first", "second")
     assert rounds.next_round(7, 0.0) == 1
     rounds.confirm(B, 1)
@@ -177,7 +177,7 @@ def test_a_probe_round_serves_all_earlier_reads_with_the_commit_index_at_its_sta
     assert rounds.idle
 
 
-def test_a_read_arriving_during_a_probe_round_waits_for_the_next_round():
+def test_a_read_arriving_during_a_leadership_check_waits_for_the_next_check():
     rounds = rounds_with("early")
     rounds.next_round(7, 0.0)
     rounds.begin("late")
@@ -203,7 +203,9 @@ def test_a_read_arriving_during_a_probe_round_waits_for_the_next_round():
         pytest.param([(B, 2)], (B, C), False, id="we have no vote ourselves"),
     ],
 )
-def test_a_read_is_served_only_when_a_majority_of_voters_confirms_its_own_round(confirmations, voters, served):
+def test_a_read_is_served_only_after_a_majority_confirms_a_leadership_check_started_for_it(
+    confirmations, voters, served
+):
     rounds = rounds_with("old")
     rounds.next_round(6, 0.0)
     rounds.confirm(B, 1)
@@ -215,7 +217,7 @@ def test_a_read_is_served_only_when_a_majority_of_voters_confirms_its_own_round(
     assert rounds.take_served(voters, 0.0) == ((7, ["reader"]) if served else None)
 
 
-def test_no_probe_round_starts_without_pending_reads():
+def test_no_leadership_check_starts_without_pending_reads():
     rounds = rounds_with()
     rounds.confirm(B, 0)
     assert rounds.next_round(7, 0.0) is None
@@ -223,7 +225,7 @@ def test_no_probe_round_starts_without_pending_reads():
     assert rounds.take_served(VOTERS, 0.0) is None
 
 
-def test_a_probe_round_without_a_majority_is_resent_with_the_same_number():
+def test_a_leadership_check_without_a_majority_is_resent_with_the_same_round_number():
     rounds = rounds_with("reader")
     rounds.next_round(7, 0.0)
     times = (0.1, 0.2, 0.3, 0.4)
@@ -232,7 +234,7 @@ def test_a_probe_round_without_a_majority_is_resent_with_the_same_number():
     assert rounds.take_served(VOTERS, 0.0) == (7, ["reader"])
 
 
-def test_losing_leadership_returns_all_pending_reads_and_voids_the_running_round():
+def test_losing_leadership_cancels_the_running_leadership_check_and_returns_all_pending_reads():
     rounds = rounds_with("running")
     rounds.next_round(7, 0.0)
     rounds.begin("waiting")
@@ -264,7 +266,7 @@ def test_one_read_index_request_serves_all_reads_that_arrived_before_it():
     assert remote.idle
 
 
-def test_a_retried_request_does_not_serve_a_reader_that_arrived_after_its_first_copy():
+def test_a_resent_read_index_request_does_not_serve_reads_that_arrived_after_the_original():
     """The answer may be to the first copy, whose index can miss a write that ended before the late reader began."""
     remote = remote_with("early")
     assert remote.next_question(0.0, PATIENCE_S) == 41
@@ -276,7 +278,7 @@ def test_a_retried_request_does_not_serve_a_reader_that_arrived_after_its_first_
 
 
 @pytest.mark.parametrize("ticket", [40, 0, 1, 42])
-def test_a_read_index_reply_with_another_ticket_serves_no_read(ticket):
+def test_a_read_index_reply_with_the_wrong_request_number_is_ignored(ticket):
     """If numbers began at 1 in every life, a restarted follower would take an answer to its former self for its own,
     and read what is stale."""
     remote = remote_with("reader")
@@ -319,7 +321,7 @@ def test_a_new_leader_gets_a_new_read_request_and_the_old_leaders_reply_is_ignor
     assert remote.answered(42, 0.0) == ["asked", "waiting"]
 
 
-def test_take_older_than_removes_only_reads_that_have_waited_too_long():
+def test_only_reads_that_have_waited_too_long_are_expired():
     remote = RemoteReads(0)
     for time, reader in ((1.0, "old"), (2.0, "young")):
         remote.begin(reader, time)
@@ -329,7 +331,7 @@ def test_take_older_than_removes_only_reads_that_have_waited_too_long():
     assert remote.take_all() == ["young"]
 
 
-def test_becoming_leader_takes_over_both_requested_and_queued_reads():
+def test_a_follower_that_becomes_leader_takes_over_all_reads_waiting_for_a_read_index():
     remote = remote_with("asked")
     remote.next_question(0.0, PATIENCE_S)
     remote.begin("waiting", 0.0)
@@ -351,7 +353,7 @@ def test_becoming_leader_takes_over_both_requested_and_queued_reads():
         pytest.param([(B, TERM)], True, False, id="a read at the leader, which may be younger"),
     ],
 )
-def test_a_followers_request_counts_as_term_confirmation_only_for_its_own_read(
+def test_a_followers_read_request_confirms_leadership_only_for_that_followers_read(
     readers, sent, requests, has_own_reader, is_served
 ):
     for ticket, (node, term) in enumerate(requests):
@@ -413,13 +415,13 @@ at_both = pytest.mark.parametrize("leading", [True, False], ids=["leader", "foll
 
 @at_both
 @pytest.mark.parametrize(("round_trip_s", "second"), [(0.001, set()), (0.003, {3}), (0.04, {3})])
-def test_read_rounds_overlap_only_when_the_round_trip_time_is_long(leading, round_trip_s, second):
+def test_leadership_checks_overlap_only_when_the_round_trip_time_is_long(leading, round_trip_s, second):
     node = Overlapping(leading, round_trip_s)
     assert [node.read("a"), node.read("b")] == [{2}, second]
 
 
 @at_both
-def test_an_answer_confirms_its_round_and_earlier_ones_but_never_a_later_one(leading):
+def test_a_reply_to_a_leadership_check_also_confirms_earlier_checks_but_not_later_ones(leading):
     node = Overlapping(leading, 0.04)
     assert [node.read(name) for name in "abc"] == [{2}, {3}, {4}]
     node.now += 2 * RESEND_S
@@ -429,7 +431,7 @@ def test_an_answer_confirms_its_round_and_earlier_ones_but_never_a_later_one(lea
 
 
 @at_both
-def test_overlapping_read_rounds_are_spaced_by_a_timer_and_limited_in_number(leading):
+def test_overlapping_leadership_checks_are_limited_in_rate_and_number(leading):
     node = Overlapping(leading, 0.04)
     assert all(node.read("free") for _ in range(FREE_ROUNDS))
     assert not node.read("spaced")
@@ -444,7 +446,7 @@ def test_overlapping_read_rounds_are_spaced_by_a_timer_and_limited_in_number(lea
     assert max(numbers) == 1 + ROUNDS_MAX
 
 
-def test_a_followers_read_is_answered_during_a_running_round_without_confirming_it():
+def test_a_followers_read_request_is_answered_without_confirming_the_leaders_own_pending_read():
     node = Overlapping(True, 0.04)
     node.read("own")
     node.readers.asked(C, ReadIndexRequest(TERM, 33), TERM)

@@ -111,7 +111,7 @@ def test_a_snapshot_pull_is_answered_from_an_available_checkpoint(pulls, newest,
     assert (None if chunk is None else (chunk.index, chunk.offset)) == answer
 
 
-def test_a_pull_is_unanswered_without_a_free_file_descriptor_and_succeeds_on_retry(monkeypatch):
+def test_a_snapshot_request_succeeds_on_retry_after_the_leader_ran_out_of_file_descriptors(monkeypatch):
     disk = disk_with(20)
     sender = SnapshotSender(disk, OPTIONS)
     with monkeypatch.context() as patch:
@@ -254,7 +254,7 @@ def test_a_full_disk_aborts_the_snapshot_and_the_next_notice_starts_a_retry(mome
     assert receiver.take_ready().machine == BLOCKS
 
 
-def test_a_bug_while_loading_is_not_taken_for_a_damaged_snapshot():
+def test_a_programming_error_while_loading_a_snapshot_is_raised_rather_than_treated_as_damage():
     def load(blocks):
         raise KeyError("a bug")
 

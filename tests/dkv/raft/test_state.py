@@ -98,12 +98,12 @@ def test_a_checkpoint_starts_once_the_log_reaches_the_entry_or_byte_threshold(in
     ("keys", "size_bytes", "spare"),
     [(0, 0, 0), (8000, 80_000_000, 122_666), (4_000_000, 500_000_000, 1_250_000), (1000, 10**9, 350_333)],
 )
-def test_extra_entries_between_checkpoints_depend_on_the_states_key_count_and_size(keys, size_bytes, spare):
+def test_a_larger_state_allows_more_log_entries_between_checkpoints(keys, size_bytes, spare):
     assert spare_entries(100_000, keys, size_bytes) == spare
 
 
 @pytest.mark.parametrize(("in_file", "due"), [({"keep_entries": 5}, False), ({"checkpoint_entries": 100_000}, True)])
-def test_small_entries_trigger_a_large_checkpoint_only_if_the_config_file_says_so(in_file, due):
+def test_an_explicitly_configured_checkpoint_entry_threshold_is_not_scaled_up_for_a_large_state(in_file, due):
     stand = Stand(checkpoint_scaling=_raft_options("", in_file).checkpoint_scaling)
     stand.machine.size_bytes = 80_000_000
     stand.step()
@@ -121,7 +121,7 @@ def test_a_checkpoint_is_due_when_a_large_state_has_halved(written_bytes, size_b
 
 
 @pytest.mark.parametrize(("share", "given_bytes", "due"), [(0.5, 1, False), (0.25, 1, True), (0.25, 45, False)])
-def test_a_smaller_log_budget_triggers_checkpoints_earlier_but_not_below_checkpoint_bytes(share, given_bytes, due):
+def test_a_small_log_budget_triggers_earlier_checkpoints_down_to_the_configured_minimum_size(share, given_bytes, due):
     stand = Stand(checkpoint_bytes=given_bytes)
     stand.checkpointing.written_bytes = stand.machine.size_bytes = 160
     stand.checkpointing.log_share = share
@@ -132,7 +132,9 @@ def test_a_smaller_log_budget_triggers_checkpoints_earlier_but_not_below_checkpo
 @pytest.mark.parametrize(
     ("share_bytes", "given", "is_kept"), [(2000, {}, True), (500, {}, False), (500, {"catch_up_bytes": 2000}, True)]
 )
-def test_the_log_kept_for_catch_up_is_limited_by_its_budget_unless_configured_higher(share_bytes, given, is_kept):
+def test_the_log_kept_for_lagging_followers_exceeds_its_memory_budget_only_if_configured_to(
+    share_bytes, given, is_kept
+):
     stand = Stand(catch_up_bytes_min=_raft_options("file", given).catch_up_bytes_min)
     stand.checkpointing.catch_up_bytes_max = share_bytes
     stand.checkpointing.catch_up.sent(B, SnapshotChunk(1, 3, 0, 9, b"x"), 0, 0.0)
@@ -141,7 +143,7 @@ def test_the_log_kept_for_catch_up_is_limited_by_its_budget_unless_configured_hi
     assert bool(stand.checkpointing.catch_up_bytes) is is_kept
 
 
-def test_installing_a_snapshot_releases_the_log_a_former_leader_kept_for_catch_up():
+def test_a_former_leader_stops_keeping_log_for_lagging_followers_when_it_installs_a_snapshot():
     stand = Stand()
     stand.checkpointing.catch_up.sent(B, SnapshotChunk(1, 3, 0, 9, b"x"), 0, 0.0)
     stand.checkpoint()
@@ -161,7 +163,7 @@ def test_a_checkpoint_writes_more_blocks_per_step_while_memory_is_short(is_short
     assert len(list(left)) == 10 - blocks
 
 
-def test_keys_added_and_deleted_since_the_last_checkpoint_trigger_one_more_checkpoint():
+def test_deleting_a_large_recently_written_value_triggers_exactly_one_checkpoint():
     stand = Stand(checkpoint_entries=100, checkpoint_bytes=10**7, last=LAST - 4)
     for entry in (Entry(bytes(3 * 10**6), LAST - 3, 1), *entries_of(1, 1, 1, first=LAST - 2)):
         stand.log.append(entry)
@@ -194,7 +196,7 @@ def test_a_small_state_keeps_fewer_log_entries_after_a_checkpoint(written_bytes,
         pytest.param(800_000, 400_000, 2, False, id="not if history and ids take as much"),
     ],
 )
-def test_with_many_groups_a_delete_triggers_a_checkpoint_only_if_it_saves_more_than_it_writes(
+def test_a_delete_triggers_a_checkpoint_only_if_the_checkpoint_would_free_enough_space(
     job_bytes, history_bytes, later_entries, due
 ):
     of_one = shared(Options(), 32)
@@ -212,7 +214,7 @@ def test_with_many_groups_a_delete_triggers_a_checkpoint_only_if_it_saves_more_t
 
 
 @pytest.mark.parametrize(("groups", "left_bytes", "is_freed"), [(32, 0, True), (32, 10**6, False), (1, 0, False)])
-def test_a_deleted_value_in_a_checkpoints_header_is_freed_after_small_entries(groups, left_bytes, is_freed):
+def test_a_checkpoint_is_rewritten_if_its_header_still_holds_a_large_deleted_value(groups, left_bytes, is_freed):
     of_one = shared(Options(), groups)
     stand = Stand(checkpoint_bytes=of_one.checkpoint_bytes, keep_bytes=of_one.keep_bytes, last=LAST - 2)
     for entry in (Entry(bytes(10**6), LAST - 1, 1), Entry(b"\0delete", LAST, 1)):
@@ -227,7 +229,7 @@ def test_a_deleted_value_in_a_checkpoints_header_is_freed_after_small_entries(gr
     assert (stand.indexes, stand.checkpointing.is_writing) == ([LAST], is_freed)
 
 
-def test_the_two_base_entries_of_a_checkpoint_do_not_count_towards_the_next_checkpoint():
+def test_entries_in_a_checkpoints_header_do_not_count_towards_the_next_checkpoint_threshold():
     stand = Stand(checkpoint_bytes=1000, keep_bytes=0, last=LAST - 2)
     for index in (LAST - 1, LAST):
         stand.log.append(Entry(bytes(600), index, 1))
@@ -274,7 +276,7 @@ def test_a_replaced_state_is_freed_faster_while_memory_is_short(is_short, steps_
     assert len([*steps]) == steps_left
 
 
-def test_a_replica_that_crashed_before_its_trim_trims_in_its_first_turn():
+def test_a_replica_finishes_an_interrupted_log_trim_right_after_restarting():
     stand = Stand(index=8, checkpoints=(8,))
     state = state_on(stand)
     assert stand.log.first_index == 0
@@ -291,7 +293,7 @@ def test_the_checkpoints_of_different_nodes_are_staggered():
 
 
 @pytest.mark.parametrize(("applied", "due"), [(30, False), (31, True)])
-def test_an_installed_snapshots_base_entries_do_not_trigger_another_checkpoint(applied, due):
+def test_entries_in_an_installed_snapshots_header_do_not_trigger_another_checkpoint(applied, due):
     stand = Stand(checkpoint_bytes=0)
     stand.log.reset(entries_of(2, 2, first=29), (A, B, C))
     stand.log.append(*entries_of(2, first=31))
@@ -329,7 +331,7 @@ def test_a_large_state_is_not_checkpointed_until_the_log_reaches_half_its_size()
     assert not stand.checkpointing.is_writing
 
 
-def test_a_checkpoint_writes_one_block_per_turn_and_is_flushed_in_the_background():
+def test_a_checkpoint_is_written_one_block_at_a_time_and_flushed_in_the_background():
     stand = Stand()
     assert not stand.checkpointing.is_writing
     for _ in range(3):
@@ -353,7 +355,7 @@ def test_a_checkpoint_header_reflects_the_applied_index_not_later_log_entries():
     assert stand.log.voters == (A, B, C, D)
 
 
-def test_entries_may_be_applied_while_a_checkpoint_is_being_written():
+def test_a_checkpoint_completes_while_new_entries_are_being_applied():
     stand = Stand()
     stand.step(2)
     for entry in entries_of(*[1] * 20, first=LAST + 1):
@@ -383,7 +385,7 @@ def test_a_checkpoint_trims_the_log_except_for_the_configured_tail(keep_entries,
 
 
 @pytest.mark.parametrize(("entry_bytes", "turns"), [(1, 101), (50, 11), (5000, 6)])
-def test_checkpoint_writing_speeds_up_with_log_growth_up_to_a_limit_per_turn(entry_bytes, turns):
+def test_a_checkpoint_is_written_faster_while_the_log_grows_quickly(entry_bytes, turns):
     stand = Stand(append_bytes=200)
     stand.machine = Machine(*[bytes(10)] * 100)
     stand.step()
@@ -486,7 +488,7 @@ def test_a_checkpoint_that_hits_a_full_disk_keeps_the_log_and_is_retried_later(m
     assert stand.indexes == [LAST]
 
 
-def test_disk_full_is_tolerated_while_discarding_old_checkpoints_but_other_errors_are_not(monkeypatch):
+def test_only_a_disk_full_error_is_ignored_while_old_checkpoints_are_deleted(monkeypatch):
     stand = Stand()
     stand.step(4)
     stand.background.run()

@@ -57,7 +57,7 @@ def test_a_deadline_never_expires_early_or_more_than_one_sweep_interval_late(see
     assert 0 <= min(lateness) <= max(lateness) <= SWEEP_S * rate + 1e-9
 
 
-def test_requests_completed_in_time_cause_few_deadline_sweeps_unless_there_are_many():
+def test_requests_that_complete_in_time_cause_only_a_few_scans_for_expired_deadlines():
     loop = Loop()
     waiters = Waiters(loop, loop)
     for _ in range(100):
@@ -71,7 +71,7 @@ def test_requests_completed_in_time_cause_few_deadline_sweeps_unless_there_are_m
     assert not loop.timers
 
 
-def test_a_jump_of_the_clock_is_noticed_within_one_sweep():
+def test_a_deadline_passed_by_a_clock_jump_expires_within_one_check_interval():
     loop, lateness = Loop(), []
     waiters = Waiters(loop, loop)
     add(waiters, loop, 5.0, lateness)

@@ -26,7 +26,7 @@ def test_only_acknowledged_appends_are_released_from_the_send_window(index, left
     assert window.in_flight_bytes == left_bytes
 
 
-def test_refused_appends_occupy_the_window_until_a_later_message_is_acknowledged():
+def test_refused_appends_stay_in_the_send_window_until_a_later_message_is_acknowledged():
     window = window_with(60)
     window.refused()
     window.sent(10, 50, 0.0)
@@ -40,14 +40,14 @@ def test_sending_beyond_the_window_is_an_error():
         window_with(120, 1)
 
 
-def test_only_a_follower_that_lacks_committed_entries_is_paced():
+def test_the_bandwidth_limit_applies_only_to_a_follower_that_lacks_committed_entries():
     window = window_with(FIRST_LIMIT_BYTES, bytes_max=BYTES_MAX)
     window.acknowledged(5, 0.0)
     assert not window.is_full(5)
     assert window.is_full(6)
 
 
-def test_a_delivery_receipt_lifts_the_link_limit_but_not_the_window_limit():
+def test_received_but_unacknowledged_bytes_count_against_the_window_but_not_the_bandwidth_limit():
     window = window_with(FIRST_LIMIT_BYTES, bytes_max=FIRST_LIMIT_BYTES + 1)
     window.received(10, 1.0)
     assert not window.is_full(FAR_AHEAD)

@@ -90,7 +90,7 @@ DAYS = {"leaf": 300, "mid": 400, "root": 500}
         ("root", "leaf mid", "root namesake", 2),
     ],
 )
-def test_a_certificate_chain_expires_with_its_earliest_expiring_certificate(
+def test_the_expiry_date_of_a_certificate_chain_is_the_earliest_of_all_its_certificates(
     tmp_path, short, shown, believed, left_days
 ):
     days = DAYS | {"other": 600, short: 2}
@@ -130,7 +130,7 @@ KEYS = {
 
 
 @pytest.mark.parametrize("kind", KEYS)
-def test_certs_command_signs_with_any_ca_key_type_and_uses_the_cas_key_identifier(tmp_path, kind):
+def test_the_certs_command_signs_with_every_supported_type_of_ca_key(tmp_path, kind):
     root = Foreign("root", key=KEYS[kind]())
     certs(tmp_path, root)
     made = x509.load_pem_x509_certificate((tmp_path / "n1.pem").read_bytes())
@@ -143,7 +143,7 @@ def test_certs_command_signs_with_a_ca_that_has_no_key_identifier(tmp_path):
     Certificates(tmp_path / "n1.pem", tmp_path / "n1-key.pem", tmp_path / "ca.pem", "n1")
 
 
-def test_certs_command_appends_intermediates_and_caps_validity_at_their_first_expiry(tmp_path):
+def test_a_new_certificate_expires_no_later_than_the_intermediate_cas_in_its_chain(tmp_path):
     root = Foreign("root")
     upper = Foreign("upper", root, days=20)
     lower = Foreign("lower", upper)
@@ -188,7 +188,7 @@ def test_certs_command_explains_why_a_ca_is_unusable_and_writes_nothing(tmp_path
         ("Our first node", None, []),
     ],
 )
-def test_a_renewal_keeps_a_common_name_that_clients_accept_as_the_host(tmp_path, common_name, listed, kept):
+def test_renewing_a_certificate_keeps_a_host_name_given_only_as_the_common_name(tmp_path, common_name, listed, kept):
     root = Foreign("root")
     names = listed and x509.SubjectAlternativeName([listed])
     bundle(tmp_path / "n1.pem", Foreign(common_name, root, is_authority=False, more=names))

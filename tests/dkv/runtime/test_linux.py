@@ -28,7 +28,9 @@ def test_f_fullfsync_falls_back_to_fsync_only_if_it_is_unsupported(
     assert plain.call_count == plain_syncs
 
 
-def test_keep_alive_uses_tcp_keepalive_where_tcp_keepidle_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_keep_alive_idle_time_is_set_by_an_alternative_option_if_tcp_keepidle_is_missing(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.delattr(socket, "TCP_KEEPIDLE", raising=False)
     monkeypatch.setattr(socket, "TCP_KEEPALIVE", 16, raising=False)
     linux.keep_alive(sock := mock.Mock(), idle_s=5, interval_s=1, probes=3)

@@ -77,7 +77,7 @@ def test_unusual_values_are_still_logged_as_valid_json_lines(
     assert len(read(tmp_path / "log")) == 2
 
 
-def test_a_log_file_is_appended_to_and_stop_flushes_the_queued_lines(tmp_path: Path) -> None:
+def test_all_queued_lines_are_appended_to_the_log_file_when_logging_stops(tmp_path: Path) -> None:
     for start in range(2):
         log = logs.setup("n1", path=tmp_path / "log")
         for number in range(1000):
@@ -129,7 +129,7 @@ def test_lines_dropped_on_a_blocked_pipe_are_counted_in_later_log_lines() -> Non
         assert sum(told) == log.dropped
 
 
-def test_is_blocked_is_true_only_when_this_processs_log_is_dropping_lines() -> None:
+def test_logging_is_reported_as_blocked_only_if_this_process_is_dropping_log_lines() -> None:
     root = logging.getLogger()
     with flooded() as (log, _, reader):
         assert not logs.is_blocked(), "it is not this process's log"

@@ -23,7 +23,7 @@ UNIT = "system.slice/dkv.service"
         ("4:memory:/", {"memory/memory.limit_in_bytes": "9223372036854771712"}, None),
     ],
 )
-def test_memory_bytes_is_the_smallest_of_the_cgroup_limits_and_machine_memory(
+def test_available_memory_is_the_minimum_of_the_cgroup_limits_and_the_machine_memory(
     tmp_path: Path, cgroup: str, files: dict[str, str], limit: int | None
 ) -> None:
     machine = memory_bytes(tmp_path)

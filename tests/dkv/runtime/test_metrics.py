@@ -170,7 +170,7 @@ def test_a_scrape_filtered_by_name_returns_only_the_matching_metrics(names: list
     assert [line.split()[2] for line in lines if line.startswith("# TYPE")] == found
 
 
-def test_a_scrape_of_histograms_does_not_collect_the_nodes_status() -> None:
+def test_scraping_only_a_histogram_does_not_collect_the_node_status() -> None:
     metrics = Metrics("1")
     metrics.watch(lambda: pytest.fail("the status was collected"))
     assert b"dkv_disk_fsync_duration_seconds_sum 0.0" in metrics.expose("", ["dkv_disk_fsync_duration_seconds"])[0]

@@ -49,7 +49,7 @@ def test_the_window_recovers_when_only_the_latency_has_risen():
     assert transfer(window, 1.0, FAST)[-1] == MOST
 
 
-def test_requests_that_were_in_flight_together_double_the_window_once():
+def test_concurrent_requests_double_the_transfer_window_only_once():
     window = TransferWindow(LEAST, MOST)
     for _ in range(4):
         window.record(LEAST, 0.01)

@@ -93,7 +93,7 @@ def test_a_symlink_named_tilde_to_the_home_directory_causes_no_ambiguity_error(h
 
 
 @pytest.mark.parametrize("started_in", ["home", "etc"])
-def test_startup_error_names_data_left_in_a_literal_tilde_directory_elsewhere(
+def test_startup_fails_if_old_data_is_found_in_another_directory_literally_named_tilde(
     tmp_path: Path, home: Path, started_in: str
 ) -> None:
     old, file = with_data(tmp_path / started_in / "~/data"), tmp_path / "etc/dkv.toml"
@@ -104,7 +104,7 @@ def test_startup_error_names_data_left_in_a_literal_tilde_directory_elsewhere(
     assert data_dir("~/data", config=str(file)) == home / "data"
 
 
-def test_the_home_of_an_unknown_user_is_refused() -> None:
+def test_a_path_in_the_home_directory_of_an_unknown_user_is_refused() -> None:
     with pytest.raises(StartupError, match="no home directory is known for ~no-such-user"):
         data_dir("~no-such-user/data")
     assert with_data(Path.cwd() / "~no-such-user/data") == data_dir("~no-such-user/data")
@@ -118,7 +118,7 @@ def test_tokens_are_read_in_any_encoding(encoding: str) -> None:
 
 @pytest.mark.parametrize("name", ["n1.pem", "n1-key.pem", "ca.pem"])
 @pytest.mark.slow
-def test_a_pem_file_may_have_a_utf_8_bom_but_utf_16_is_refused_with_advice(home: Path, name: str) -> None:
+def test_a_pem_file_is_accepted_with_a_utf_8_bom_but_refused_in_utf_16(home: Path, name: str) -> None:
     dkv("certs", home, "n1")
     files, text = (home / "n1.pem", home / "n1-key.pem", home / "ca.pem"), (home / name).read_text()
     (home / name).write_text(text, "utf-8-sig", newline="\r\n")

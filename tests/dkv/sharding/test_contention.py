@@ -39,7 +39,7 @@ def test_repeated_conflicts_on_a_hot_key_do_not_delay_the_expiry_of_other_keys()
     assert (contention.is_likely([writes("once")], end), contention.is_likely([writes("hot")], end)) == (False, True)
 
 
-def test_the_contention_record_ignores_new_keys_once_it_is_full():
+def test_conflicts_on_new_keys_are_not_recorded_once_the_conflict_table_is_full():
     contention = Contention()
     contention.note([writes(*map(str, range(NAMES_MAX))), writes("late")], NOW)
     assert (contention.is_likely([writes("0")], NOW), contention.is_likely([writes("late")], NOW)) == (True, False)

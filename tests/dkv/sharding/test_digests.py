@@ -33,7 +33,7 @@ def test_a_nodes_digest_is_contradicted_only_by_a_majority_that_agrees_on_anothe
     assert compare(MINE, others, list(voters)) == (set(agreeing), set(dissenting), contradicted_at)
 
 
-def test_replicas_at_different_applied_indexes_share_digests_to_compare():
+def test_digests_can_be_compared_between_replicas_at_different_applied_indexes():
     def applied_to(last_index):
         machine = KeyValue()
         for index in range(2, last_index + 1):

@@ -13,7 +13,7 @@ from dkv.sharding.tasks import Tasks
 
 
 @pytest.mark.asyncio
-async def test_a_node_that_may_have_missed_a_revocation_serves_only_after_catching_up():
+async def test_a_node_out_of_touch_with_token_revocations_refuses_requests_until_it_has_caught_up():
     clock = Double(at=0.0, now=lambda: clock.at)
     home = Double(
         replica=Double(machine=Double(system={"\0token/a": None})), store=Double(view=lambda: Double(leader="n2"))

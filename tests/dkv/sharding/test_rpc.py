@@ -57,7 +57,7 @@ async def test_each_rpc_is_served_once_despite_duplicate_frames_and_gets_its_own
     assert pair.served == [2, 1, 0]
 
 
-async def test_a_frame_that_comes_again_after_a_restart_is_not_served_again():
+async def test_a_duplicate_request_is_not_executed_again_after_the_receiver_restarts():
     pair = Pair()
     await pair.ask(Zeros(1))
     pair.start("b", life=3)
@@ -73,7 +73,7 @@ async def test_a_frame_that_comes_again_after_a_restart_is_not_served_again():
     assert pair.served == [1, 3, 4]
 
 
-async def test_no_request_is_sent_until_the_peers_incarnation_is_known():
+async def test_no_request_is_sent_until_the_id_of_the_peers_current_process_is_known():
     pair = Pair()
     pair.copies = 0
     waiting = asyncio.ensure_future(pair.ask(Zeros(1)))
@@ -131,7 +131,7 @@ async def held_bulk_request(pair):
     return asking
 
 
-async def test_a_bulk_request_waits_for_a_congested_link():
+async def test_a_bulk_request_succeeds_despite_a_delay_on_a_congested_link():
     pair = Pair()
     asking = await held_bulk_request(pair)
     for node, frames in list(pair.sent):

@@ -19,7 +19,7 @@ def test_a_metric_total_does_not_decrease_when_a_replica_is_removed_and_added_ag
     ("slots", "reachable", "has_leader", "is_troubled"),
     [(9, 4, False, True), (0, 4, False, False), (9, 2, True, False), (9, 2, None, True), (9, 3, None, False)],
 )
-def test_a_group_with_slots_is_reported_if_it_lacks_a_leader_or_a_reachable_majority(
+def test_a_group_without_a_leader_or_majority_is_reported_as_a_problem_only_if_it_owns_slots(
     slots: int, reachable: int, has_leader: bool | None, is_troubled: bool
 ) -> None:
     found = troubles(Condition(name="n1", groups=[GroupFigures(2, slots, 4, reachable, has_leader)]))

@@ -40,7 +40,7 @@ def test_the_batch_delay_depends_on_flush_time_and_round_trip_time(flush_ms, rou
         pytest.param([(98, 1, 1), (99, 40, 3)], 2, id="a founder that was alone"),
     ],
 )
-def test_the_batch_delay_uses_only_recent_entries_with_the_same_voter_count(entries, delay_ms):
+def test_the_batch_delay_ignores_timings_that_are_old_or_from_a_different_cluster_size(entries, delay_ms):
     assert delay_ms_after(entries, 0.5) == delay_ms
 
 
@@ -54,7 +54,7 @@ def test_held_writes_are_released_when_the_last_entry_in_flight_completes():
     assert not held_until(batch_delay, 0.0)
 
 
-def test_a_large_group_holds_writes_longer_while_an_entry_is_in_flight():
+def test_a_group_of_25_voters_delays_writes_for_batching_longer_than_a_group_of_9():
     for voters, holds in ((9, False), (25, True)):
         batch_delay = BatchDelay()
         batch_delay.proposed(0.0, voters, 0.0, 1, 100)
@@ -73,7 +73,7 @@ def test_a_large_group_holds_writes_longer_while_an_entry_is_in_flight():
         pytest.param(0.002, 0.04, 4000, False, False, id="between regions"),
     ],
 )
-def test_writes_are_held_for_other_clients_only_until_the_usual_batch_size_is_reached(
+def test_writes_wait_for_batching_only_until_the_usual_batch_size_is_reached(
     flush_s, entry_s, size_bytes, is_urgent, is_held
 ):
     batch_delay = BatchDelay()

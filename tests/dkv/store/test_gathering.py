@@ -91,7 +91,7 @@ def test_batching_lets_closed_loop_writers_share_one_commit(clients):
 
 @pytest.mark.parametrize("clients", [2, 4, 16])
 @pytest.mark.parametrize("pause_s", [0.001, 0.003, 0.01, 0.05])
-def test_batching_adds_under_five_per_cent_latency_for_writers_that_pause(clients, pause_s):
+def test_batching_adds_under_five_per_cent_latency_for_clients_that_pause_between_writes(clients, pause_s):
     before = closed_loop(Leader(gathers=False), clients, pause_s).commits_per_write()
     assert closed_loop(Leader(), clients, pause_s).commits_per_write() < 1.05 * before
 

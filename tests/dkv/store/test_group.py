@@ -46,7 +46,7 @@ async def read(inside: Inside, *keys: str, level: Level = Level.LINEARIZABLE, **
 
 
 @pytest.mark.asyncio
-async def test_requests_of_a_turn_share_an_entry_and_get_their_own_results(inside: Inside) -> None:
+async def test_concurrent_writes_share_one_log_entry_but_get_separate_results(inside: Inside) -> None:
     first, second = await asyncio.gather(
         write(inside, put("a"), put("b")), write(inside, Command(Op.DELETE, "none"), put("c"))
     )
@@ -57,7 +57,7 @@ async def test_requests_of_a_turn_share_an_entry_and_get_their_own_results(insid
 
 
 @pytest.mark.asyncio
-async def test_a_turn_takes_a_bounded_number_of_commands_and_the_next_one_the_rest(
+async def test_commands_beyond_the_batch_size_limit_go_into_the_next_log_entry(
     inside: Inside, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One that takes all that waits, up to 64 MiB of small commands, answers nobody for half a second."""
@@ -128,7 +128,7 @@ async def test_two_writes_of_one_key_get_two_revisions(inside: Inside) -> None:
 
 
 @pytest.mark.asyncio
-async def test_reads_in_one_turn_share_one_leadership_confirmation_round(inside: Inside) -> None:
+async def test_concurrent_reads_share_one_leadership_confirmation(inside: Inside) -> None:
     await write(inside, put("a"))
     replies = await asyncio.gather(read(inside, "a", "b"), read(inside, "b"))
     assert inside.replica.rounds == 1
@@ -189,7 +189,7 @@ async def test_a_write_waits_for_the_end_of_an_election(inside: Inside) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_leader_deposed_before_the_append_names_its_successor(inside: Inside) -> None:
+async def test_a_write_is_redirected_to_the_new_leader_if_leadership_changes_before_the_append(inside: Inside) -> None:
     waiting = asyncio.ensure_future(write(inside, put("a")))
     await asyncio.sleep(0)
     inside.replica.follow(N2)
@@ -209,7 +209,7 @@ async def test_a_write_has_unknown_outcome_if_the_leader_is_deposed_after_the_ap
 
 
 @pytest.mark.asyncio
-async def test_a_timed_out_write_has_unknown_outcome_and_a_timed_out_read_is_not_applied(inside: Inside) -> None:
+async def test_a_timeout_is_reported_as_unknown_outcome_for_a_write_and_not_applied_for_a_read(inside: Inside) -> None:
     inside.replica.hold = True
     with pytest.raises(Timeout) as late:
         await write(inside, put("a"), seconds=0.03)
@@ -225,7 +225,7 @@ async def test_a_timed_out_write_has_unknown_outcome_and_a_timed_out_read_is_not
 
 
 @pytest.mark.asyncio
-async def test_a_request_given_up_before_the_turn_is_never_appended(inside: Inside) -> None:
+async def test_a_write_cancelled_while_still_queued_is_never_appended_to_the_log(inside: Inside) -> None:
     future = FutureTicket(asyncio.get_running_loop())
     given_up = inside.store.begin_write([put("a")], future, deadline=float("inf"))
     assert given_up is not None
@@ -332,7 +332,7 @@ async def test_a_read_with_a_freshness_limit_times_out_if_the_replica_is_too_sta
 
 
 @pytest.mark.asyncio
-async def test_freshness_reads_share_one_confirmation_that_is_renewed_in_the_background(inside: Inside) -> None:
+async def test_reads_with_a_staleness_limit_reuse_one_confirmation_from_the_leader(inside: Inside) -> None:
     inside.replica.follow(N2)
     for _ in range(3):
         await read(inside, "a", level=Level.NONE, freshness_s=1000)
@@ -350,7 +350,7 @@ async def test_freshness_reads_share_one_confirmation_that_is_renewed_in_the_bac
     ids=["messages come late", "between two heartbeats", "leader froze"],
 )
 @pytest.mark.asyncio
-async def test_an_unconfirmed_freshness_read_is_served_only_after_recent_leader_contact(
+async def test_a_read_with_a_staleness_limit_is_served_unconfirmed_only_if_the_leader_has_gone_silent(
     inside: Inside, contact_s: float, fresh: bool
 ) -> None:
     inside.clock.drift(0, 0.05)  # On a slow clock, a pause of this process does not look like silence.
@@ -366,7 +366,7 @@ async def test_an_unconfirmed_freshness_read_is_served_only_after_recent_leader_
 
 
 @pytest.mark.asyncio
-async def test_a_freshness_confirmation_that_arrives_after_a_timeout_serves_the_next_read(inside: Inside) -> None:
+async def test_a_leader_confirmation_arriving_after_a_read_timed_out_is_used_for_the_next_read(inside: Inside) -> None:
     inside.replica.follow(N2)
     inside.replica.hold = True
     with pytest.raises(Timeout, match="older than"):
@@ -410,7 +410,7 @@ async def test_a_wall_clock_step_neither_shortens_nor_extends_a_ttl(inside: Insi
 
 
 @pytest.mark.asyncio
-async def test_a_new_leader_continues_the_log_clock_from_its_predecessors_time(inside: Inside) -> None:
+async def test_a_new_leader_counts_ttls_from_the_previous_leaders_clock_rather_than_its_own(inside: Inside) -> None:
     inside.replica.follow(N2)
     theirs_ms = inside.wall_ms + 86_400_000
     payload = encode_batch(Batch(theirs_ms, [put("a", ttl_ms=5000)]))
@@ -464,7 +464,7 @@ async def test_a_write_during_a_leadership_transfer_is_redirected_to_the_new_lea
 
 
 @pytest.mark.asyncio
-async def test_clock_entries_are_logged_only_while_a_key_has_a_pending_ttl(inside: Inside) -> None:
+async def test_the_leader_writes_the_time_to_the_log_only_while_a_key_has_a_pending_ttl(inside: Inside) -> None:
     await write(inside, put("b"))
     entries = len(inside.replica.payloads)
     inside.pass_time(3600.0)
@@ -520,7 +520,7 @@ async def test_commands_that_an_older_member_cannot_read_are_refused_until_the_u
 
 
 @pytest.mark.asyncio
-async def test_a_stale_read_waits_until_the_followers_deferred_entries_are_applied(inside: Inside) -> None:
+async def test_a_local_read_on_a_follower_waits_until_postponed_entries_are_applied(inside: Inside) -> None:
     inside.replica.follower.deferred_index = inside.replica.applied_index + 1
     reading = asyncio.ensure_future(read(inside, "a", level=Level.NONE))
     await asyncio.sleep(0)
@@ -529,7 +529,9 @@ async def test_a_stale_read_waits_until_the_followers_deferred_entries_are_appli
 
 
 @pytest.mark.asyncio
-async def test_only_a_lightly_loaded_leader_invites_clients_to_send_it_linearizable_reads(inside: Inside) -> None:
+async def test_read_replies_suggest_reading_from_the_leader_only_while_the_leader_is_lightly_loaded(
+    inside: Inside,
+) -> None:
     async def invited(reads: int, writes: int = 0, **more: Any) -> set[bool]:
         writing = [write(inside, put("a")) for _ in range(writes)]
         replies = await asyncio.gather(*writing, *(read(inside, "a", **more) for _ in range(reads)))

@@ -54,14 +54,16 @@ async def write(inside: Inside, *commands: Command) -> Any:
         (steps.command_of(steps.Freeze(1, [0])), False),
     ],
 )
-def test_grows_identifies_the_commands_that_a_full_store_must_refuse(command: Command, is_refused: bool) -> None:
+def test_commands_that_add_data_are_distinguished_from_those_that_a_full_store_accepts(
+    command: Command, is_refused: bool
+) -> None:
     machine = KeyValue()
     machine.apply(1, encode_batch(Batch(1, [ONCE, HOLD, WAIT])))
     assert grows(command, machine) is is_refused
 
 
 @pytest.mark.parametrize(("take", "give"), [(ONCE, DELETE), (HOLD, locks.unlock("l", "holder"))])
-def test_undoing_any_command_that_uses_quota_returns_the_estimate_to_zero(take: Command, give: Command) -> None:
+def test_the_estimated_quota_use_returns_to_zero_when_a_command_is_undone(take: Command, give: Command) -> None:
     machine = KeyValue()
     machine.apply(1, encode_batch(Batch(1, [take])))
     assert estimate_bytes(machine) > 0
@@ -69,7 +71,7 @@ def test_undoing_any_command_that_uses_quota_returns_the_estimate_to_zero(take: 
     assert estimate_bytes(machine) == 0
 
 
-def test_a_full_quota_clears_a_little_below_the_limit_or_when_the_limit_is_raised() -> None:
+def test_a_full_store_accepts_writes_again_below_95_per_cent_of_the_quota_or_with_a_higher_quota() -> None:
     quota = Quota()
     steps = [(999, 1000, False), (1000, 1000, True), (950, 1000, True), (949, 1000, False), (999, 1000, False)]
     for used, limit, is_full in [*steps, (999, 900, True), (999, 1000, False)]:
@@ -108,7 +110,7 @@ async def test_a_retried_write_gets_its_original_result_even_if_the_store_has_be
 
 
 @pytest.mark.asyncio
-async def test_a_burst_of_writes_cannot_exceed_the_quota_by_much(inside: Inside) -> None:
+async def test_a_burst_of_writes_near_the_quota_is_partly_refused_as_busy(inside: Inside) -> None:
     inside.store.quota.follow(999, LIMIT)
     burst = [write(inside, Command(Op.SET, f"k{number}", "v" * 2**20)) for number in range(8)]
     outcomes = await asyncio.gather(*burst, write(inside, DELETE), return_exceptions=True)

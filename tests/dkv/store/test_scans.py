@@ -137,7 +137,7 @@ async def test_a_snapshot_scan_beyond_the_maximum_number_is_refused_as_busy(insi
     assert keys(await scan(inside, held=True)) == ["a", "b"]
 
 
-async def test_a_snapshot_scan_continued_at_another_node_names_the_node_with_the_snapshot(inside: Any) -> None:
+async def test_continuing_a_snapshot_scan_at_the_wrong_node_fails_and_names_the_right_node(inside: Any) -> None:
     await fill(inside, "a", "b", "c")
     first = await scan(inside, held=True)
     other = Scans(inside.store, inside.clock, cluster="c1", group=1, node="n2", first_number=1)
@@ -209,7 +209,7 @@ def apply_at_once(inside: Any, *commands: Command) -> None:
 
 @pytest.mark.plain
 @pytest.mark.parametrize("level", Level)
-async def test_a_count_over_several_pages_sees_one_state_at_the_requested_level(expiring: Any, level: Level) -> None:
+async def test_a_key_count_spanning_several_pages_ignores_concurrent_writes(expiring: Any, level: Level) -> None:
     counting, index = await begin_count(expiring, level), expiring.store.applied_index
     apply_at_once(expiring, Command(Op.DELETE, "jobs/a"), Command(Op.SET, "jobs/z", ""))
     assert await counting == InspectReply(JOBS, index, level)
@@ -226,7 +226,7 @@ async def test_a_count_restarts_when_its_snapshot_is_dropped(expiring: Any, monk
 
 @pytest.mark.plain
 @pytest.mark.slow
-async def test_long_counts_beyond_the_concurrency_limit_wait_and_release_their_snapshots(
+async def test_a_long_key_count_waits_while_the_maximum_number_of_counts_is_running(
     expiring: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(long_counts, "PAUSE_S", 60.0)

@@ -22,7 +22,7 @@ async def refuses(store, why):
 
 
 @pytest.mark.asyncio
-async def test_only_an_open_store_serves_and_a_closed_one_stays_closed(inside):
+async def test_a_store_serves_requests_only_after_it_is_opened_and_before_it_is_closed(inside):
     store = Store(NotReadyStore("n1"))
     assert (store.keys.view().leader, store.keys.cluster) == (None, "")
     await refuses(store, "still starting")

@@ -284,7 +284,7 @@ def test_a_watcher_of_several_groups_gets_each_keys_changes_once_and_in_order(
 
 @pytest.mark.parametrize("seed", range(scaled(5)))
 @pytest.mark.parametrize("count_max", [1, 2, 5])
-def test_an_entrys_changes_are_read_together_with_more_set_on_all_but_the_last(seed: int, count_max: int) -> None:
+def test_all_changes_of_a_log_entry_except_the_last_carry_the_more_flag(seed: int, count_max: int) -> None:
     world = World(seed)
     world.run()
     merge = world.nodes[0].merge

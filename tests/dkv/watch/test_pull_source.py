@@ -19,7 +19,7 @@ def test_a_node_without_a_replica_pulls_history_from_the_current_leader() -> Non
     assert choices(source, [A, B, C], 0.0) == {B}
 
 
-def test_a_failed_leader_is_avoided_for_a_while_although_others_name_it() -> None:
+def test_an_unreachable_leader_is_not_asked_for_history_for_a_while_even_if_others_recommend_it() -> None:
     source = PullSource(ME, A)
     source.failed(A, 0.0)
     assert choices(source, [A, B, C], 0.1) == {B, C}
@@ -35,7 +35,7 @@ def test_all_nodes_are_tried_again_when_all_have_failed() -> None:
     assert choices(source, [A, B], 0.1) == {A, B}
 
 
-def test_history_is_pulled_from_a_leaderless_local_replica_only_during_an_election() -> None:
+def test_history_is_pulled_from_the_local_replica_while_an_election_is_running() -> None:
     source = PullSource(ME, A)
     assert source.choose([ME, A, B], 0.0, has_led_replica=True) == ME
     source.answered(ME, None)

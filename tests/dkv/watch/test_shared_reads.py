@@ -47,7 +47,7 @@ async def test_callers_arriving_during_a_read_share_the_next_read_and_its_value(
     assert key.reads.recent() is None
 
 
-async def test_another_caller_takes_over_a_cancelled_read_and_all_callers_get_its_error():
+async def test_a_cancelled_shared_read_is_taken_over_by_another_waiting_caller():
     key = Key()
     first, *others = await key.ask(3)
     first.cancel()

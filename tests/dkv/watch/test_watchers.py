@@ -188,7 +188,7 @@ def crowd(count: int, prefix: str = "") -> tuple[World, list[Connection]]:
     return world, world.connections
 
 
-def test_one_step_writes_to_a_bounded_number_of_watchers() -> None:
+def test_events_are_sent_to_a_bounded_number_of_watchers_per_step() -> None:
     world, connections = crowd(1000)
     world.write()
     world.publish()
@@ -260,7 +260,7 @@ def resume(world: World, prefix: str, *, is_exact: bool = False) -> Connection:
 
 
 @pytest.mark.parametrize("chunk_changes", [1, 2, 64])
-def test_the_more_flag_considers_only_changes_that_match_the_watch(
+def test_an_events_more_flag_is_set_only_if_another_matching_change_of_the_same_entry_follows(
     chunk_changes: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(watchers_module, "CHUNK_CHANGES", chunk_changes)
@@ -272,7 +272,7 @@ def test_the_more_flag_considers_only_changes_that_match_the_watch(
 
 
 @pytest.mark.parametrize(("cache_bytes", "encoded"), [(10**6, 1000), (1000, 3000)])
-def test_watchers_resuming_from_one_token_share_the_encoded_events_that_fit_the_cache(
+def test_watchers_resuming_from_the_same_token_share_cached_encoded_events(
     cache_bytes: int, encoded: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(chunk_cache, "CACHE_BYTES_MAX", cache_bytes)

@@ -17,7 +17,9 @@ RUN = ("bench", "--against", "none", "--only", "set 1c", "--rounds", "1", "--sec
 
 
 @pytest.mark.slow
-def test_bench_records_a_real_run_and_compare_finds_it_too_short_to_judge(harness: Harness, tmp_path: Path) -> None:
+def test_compare_gives_no_verdict_for_a_real_benchmark_run_with_too_few_rounds(
+    harness: Harness, tmp_path: Path
+) -> None:
     """Beside the same dkv as another build, which is a peer like any other."""
     out, other = tmp_path / "result", tmp_path / "other"
     shutil.copytree(Path(dkv.__file__).parent, other / "dkv")

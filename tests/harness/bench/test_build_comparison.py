@@ -55,7 +55,7 @@ def test_a_build_comparison_without_results_exits_with_2():
     assert build_comparison.exit_code([]) == 2
 
 
-def test_a_longer_failover_time_gets_the_verdict_slower():
+def test_a_build_with_a_longer_failover_time_than_the_baseline_is_judged_slower():
     figures = [
         Figure(system=system, name="failover", round=number, value=value, unit="s")
         for number in range(3)

@@ -26,7 +26,7 @@ def rounds(count: int = 5, **changes: Any) -> list[Sample]:
     return [synthetic.sample(Random(1), "dkv", synthetic.set_cell(), number, **fields) for number in range(count)]
 
 
-def test_a_clean_run_gets_no_caveat_except_the_standard_one_for_closed_loops() -> None:
+def test_a_run_without_problems_gets_only_the_standard_caveat_about_closed_loop_load() -> None:
     (only,) = told(*rounds())
     assert only.startswith(CLOSED)
     open_cell = synthetic.set_cell(loop=Loop.OPEN, offered_per_s=500)
@@ -49,7 +49,7 @@ def test_a_clean_run_gets_no_caveat_except_the_standard_one_for_closed_loops() -
     ],
     ids=["generator", "failed", "two rounds", "one round", "hung", "load", "spread"],
 )
-def test_each_measurement_problem_adds_exactly_its_own_caveat(samples: list[Sample], sentence: str) -> None:
+def test_each_measurement_problem_adds_exactly_one_matching_caveat(samples: list[Sample], sentence: str) -> None:
     found = told(*samples)
     assert any(sentence in each for each in found), found
     assert len(found) == 2
@@ -77,7 +77,7 @@ def test_all_machine_stalls_are_reported_in_one_caveat() -> None:
     assert found.startswith("The machine stalled for up to 55.4 s, 2 times: ")
 
 
-def test_the_machine_baseline_covers_all_parts_of_a_continued_run() -> None:
+def test_the_reported_machine_speed_includes_measurements_from_all_parts_of_a_resumed_run() -> None:
     (_, found, _) = told(
         *rounds(), **{machine_speed.MANIFEST_KEY: [7_550]}, continued=[{machine_speed.MANIFEST_KEY: [15_100, 3_020]}]
     )

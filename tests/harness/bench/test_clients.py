@@ -19,7 +19,7 @@ from tests.harness.command import PORT_OFFSET
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-async def test_each_client_benchmark_records_a_result_unless_the_nodes_contradict_it(
+async def test_a_client_benchmark_result_is_recorded_only_if_the_nodes_confirm_the_operation_count(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name, value in {"NODES": 1, "IMPORTED_KEYS": 500, "TASKS": 8}.items():

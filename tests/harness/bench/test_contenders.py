@@ -71,13 +71,13 @@ def contender(path: Path, roles: str, kind: type[Contender] = DkvNodes) -> Any:
         (AdaptedNodes, "member member member", "n1"),
     ],
 )
-async def test_a_node_counts_as_leader_only_if_all_other_nodes_follow(
+async def test_a_node_counts_as_leader_only_if_all_other_nodes_are_followers(
     tmp_path: Path, kind: type[Contender], roles: str, leader: str | None
 ) -> None:
     assert await contender(tmp_path, roles, kind).leader() == (leader and Leader(leader, 7))
 
 
-async def test_first_acknowledged_returns_at_the_first_success_without_polling_node_roles(
+async def test_waiting_for_the_first_acknowledged_write_ends_at_once_without_polling_node_roles(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(contenders, "CHECK_S", 60.0)
@@ -95,7 +95,9 @@ async def test_first_acknowledged_returns_at_the_first_success_without_polling_n
     assert nodes.system.observed == 0
 
 
-async def test_first_acknowledged_starts_new_attempts_while_earlier_ones_are_pending(tmp_path: Path) -> None:
+async def test_waiting_for_the_first_acknowledged_write_sends_new_attempts_while_older_ones_hang(
+    tmp_path: Path,
+) -> None:
     nodes, attempts, served = contender(tmp_path, "dead follower follower"), itertools.count(1), threading.Event()
     blind = list[int]()
 
@@ -111,7 +113,7 @@ async def test_first_acknowledged_starts_new_attempts_while_earlier_ones_are_pen
     assert blind == []
 
 
-async def test_first_acknowledged_propagates_an_exception_from_an_attempt(tmp_path: Path) -> None:
+async def test_an_exception_in_a_write_attempt_is_raised_to_the_waiting_caller(tmp_path: Path) -> None:
     nodes = contender(tmp_path, "dead follower follower")
     nodes.acknowledges = lambda *_: 1 / 0
     with pytest.raises(ZeroDivisionError):
@@ -119,7 +121,7 @@ async def test_first_acknowledged_propagates_an_exception_from_an_attempt(tmp_pa
 
 
 @pytest.mark.parametrize(("names", "error"), [(["n1", "n2"], NodeDied), (["n2", "n3"], Undecided)])
-async def test_first_acknowledged_raises_if_no_write_is_ever_acknowledged(
+async def test_waiting_for_the_first_acknowledged_write_fails_if_no_write_succeeds(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, names: list[str], error: type[Exception]
 ) -> None:
     monkeypatch.setattr(contenders, "CHECK_S", 0.001)

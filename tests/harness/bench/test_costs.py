@@ -21,7 +21,7 @@ def test_parsing_ss_output_gives_the_bytes_sent_by_each_end_of_a_connection() ->
     assert costs.parse("") == {}
 
 
-def test_sent_between_sums_the_bytes_sent_on_surviving_and_new_connections() -> None:
+def test_bytes_sent_between_two_measurements_are_summed_over_old_and_new_open_connections() -> None:
     before = {("a", "b"): 100, ("gone", "b"): 50}
     after = {("a", "b"): 130, ("new", "b"): 7}
     assert costs.sent_between(before, after) == 37

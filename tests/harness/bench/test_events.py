@@ -125,7 +125,7 @@ async def test_a_failed_node_gets_no_request_until_it_answers_a_probe(store: Sto
 
 
 @pytest.mark.asyncio
-async def test_a_request_waits_for_the_first_node_that_returns(store: Store) -> None:
+async def test_a_request_refused_by_all_nodes_waits_until_one_node_recovers(store: Store) -> None:
     store.refusing |= {1, 2, 3}
     request = asyncio.create_task(store.read())
     await asyncio.sleep(2 * policy.PROBE_EVERY_S)
@@ -146,7 +146,7 @@ async def test_a_request_that_all_nodes_refuse_times_out_with_the_last_error(
 
 
 @pytest.mark.asyncio
-async def test_requests_begin_on_schedule_although_none_is_answered() -> None:
+async def test_requests_are_sent_on_schedule_even_if_earlier_ones_are_unanswered() -> None:
     enough, begun = asyncio.Event(), list[bool]()
 
     async def send(key: str, is_write: bool) -> None:
@@ -165,7 +165,7 @@ async def test_requests_begin_on_schedule_although_none_is_answered() -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_connection_whose_answer_comes_late_is_not_closed(store: Store) -> None:
+async def test_a_late_answer_does_not_cause_the_connection_to_be_closed(store: Store) -> None:
     store.silent.add(1)
     await store.read()
     store.wakes.set()
@@ -173,7 +173,7 @@ async def test_a_connection_whose_answer_comes_late_is_not_closed(store: Store) 
     assert not any(connection.is_closed for connection in store.connections)
 
 
-def test_slow_requests_in_the_window_without_events_cause_a_caveat() -> None:
+def test_slow_requests_during_the_fault_free_period_add_a_caveat_to_the_report() -> None:
     rows = round_of("dkv", 1, 4.0)
     assert not list(tables.EventTable(LISTED, rows).caveats())
     rows[0].cost["slow_per_cent"] = 70.0
@@ -198,7 +198,7 @@ def round_of(system: str, number: int, stall_s: float) -> list[EventRow]:
 
 
 @pytest.mark.slow
-def test_a_summary_has_medians_and_names_what_was_left_out(tmp_path: Path) -> None:
+def test_the_events_summary_shows_medians_and_lists_the_omitted_measurements(tmp_path: Path) -> None:
     files = RunFiles(tmp_path, {"git": ""})
     for number, stall_s in enumerate((0.9, 0.1, 0.2), 1):
         files.events(round_of("dkv", number, stall_s))
@@ -217,7 +217,7 @@ def test_a_summary_has_medians_and_names_what_was_left_out(tmp_path: Path) -> No
 
 
 @pytest.mark.slow
-def test_a_summary_shows_the_median_throughput_of_a_flood_event(tmp_path: Path) -> None:
+def test_the_summary_shows_the_median_throughput_of_an_injected_request_flood(tmp_path: Path) -> None:
     files, listed = RunFiles(tmp_path, {"git": ""}), EventList("mine", ("flood values",), 4.0, False, False)
     for number, per_s in enumerate((90, 10, 20), 1):
         tally = Tally("values", 64, 4, 4 * per_s, per_s, {"BUSY": 5, "TIMEOUT": 2}, 2)
@@ -229,7 +229,7 @@ def test_a_summary_shows_the_median_throughput_of_a_flood_event(tmp_path: Path) 
     assert json.loads((tmp_path / "summary.json").read_text())["events"][1]["flood"]["per_s"] == 20
 
 
-def test_rounds_under_other_conditions_get_another_table() -> None:
+def test_rounds_measured_under_different_conditions_are_shown_in_separate_tables() -> None:
     other = EventList("mine", LISTED.commands, 4.0, False, False)
     rows = round_of("dkv", 1, 0.1)
     rows += [EventRow(other, "dkv", 1, row.cost) for row in rows]
@@ -237,15 +237,15 @@ def test_rounds_under_other_conditions_get_another_table() -> None:
 
 
 @pytest.mark.parametrize(("system", "stall_s", "code"), [("dkv", 0.3, 0), ("dkv", 1.0, 1), ("dkv Client", 1.0, 1)])
-def test_compare_judges_each_event(system: str, stall_s: float, code: int) -> None:
+def test_compare_reports_a_regression_if_an_event_causes_a_much_longer_stall_than_before(
+    system: str, stall_s: float, code: int
+) -> None:
     a, b = (Recording("run", {}, (), (), tuple(round_of(system, 1, each_s))) for each_s in (0.2, stall_s))
     assert comparison.compare(a, b, Random(1)).exit_code == code
 
 
 @pytest.mark.slow
-def test_a_real_events_run_in_two_parts_shows_the_injected_stall_for_every_client(
-    harness: Harness, tmp_path: Path
-) -> None:
+def test_a_real_benchmark_run_shows_an_injected_stall_for_every_client(harness: Harness, tmp_path: Path) -> None:
     """All nodes stand still for a window of a second, so every client must show a stall of about that length."""
     out, harness = tmp_path / "result", dataclasses.replace(harness, timeout_s=2 * harness.timeout_s)
     run = ("bench", "--matrix", "events", "--events", "pause all; resume all", "--seconds", "1", "--rounds", "1")

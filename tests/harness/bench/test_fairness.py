@@ -11,7 +11,7 @@ from dkv_harness.bench.contenders import ONE_EACH
     ("in_flight", "nodes", "tried"),
     [(1, 1, (1,)), (1, 3, (1,)), (16, 1, (16, 4, 1)), (1_024, 1, (1_024, 16, 4, 1)), (64, 3, (64, 48, 12, 3))],
 )
-def test_candidate_connection_counts_depend_on_requests_in_flight_and_node_count(
+def test_the_connection_counts_to_try_scale_with_node_count_up_to_the_requests_in_flight(
     in_flight: int, nodes: int, tried: tuple[int, ...]
 ) -> None:
     assert fairness.candidates(in_flight, (1, 4, 16, ONE_EACH), nodes) == tried
@@ -28,7 +28,7 @@ def test_candidate_connection_counts_depend_on_requests_in_flight_and_node_count
         ({64: 0}, 64, False),
     ],
 )
-def test_the_connection_count_search_picks_the_best_throughput_and_stops_past_it(
+def test_the_search_for_the_best_connection_count_stops_once_throughput_falls(
     rates: dict[int, float], best: int, is_past: bool
 ) -> None:
     assert (fairness.best(rates), fairness.is_past_best(rates)) == (best, is_past)
@@ -39,7 +39,7 @@ def test_a_result_is_valid_only_if_server_counters_closely_match_the_replies(ser
     assert (fairness.disagreement(served, replies=1_000, unsure=64) == "") is counts
 
 
-def test_a_relayed_request_may_be_counted_twice() -> None:
+def test_the_server_counter_check_accepts_forwarded_requests_being_counted_twice() -> None:
     found = [fairness.disagreement(served, 1_000, 0, may_relay=True) == "" for served in (999, 2_000, 3_000)]
     assert found == [False, True, False]
 
@@ -56,7 +56,7 @@ plain_total 5.0
 """
 
 
-def test_counter_sums_the_matching_series_of_a_prometheus_metric() -> None:
+def test_reading_a_prometheus_counter_sums_the_series_with_matching_labels() -> None:
     assert fairness.counter(METRICS, "asked_total", ['code="200"'], ['route="/status"']) == 1_200_000
     found = [fairness.counter(METRICS, f"{name}_total", ()) for name in ("asked", "plain", "unused", "unknown")]
     assert found == [1_200_010, 5, 0, None]

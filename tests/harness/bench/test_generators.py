@@ -107,7 +107,7 @@ async def test_a_server_pause_raises_the_latency_of_all_requests_scheduled_durin
 
 
 @pytest.mark.asyncio
-async def test_fill_retries_each_request_until_the_server_accepts_it() -> None:
+async def test_preloading_keys_retries_each_request_until_the_server_accepts_it() -> None:
     server, address = await served(refuse_every=5)
     requests = http_load(keys=30).requests
     async with server:

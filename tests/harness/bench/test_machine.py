@@ -35,7 +35,7 @@ async def test_each_machine_baseline_measurement_is_written_to_the_manifest_imme
 # A machine that stood still, and what is done again because of it.
 
 
-def test_a_long_disk_flush_is_detected_as_a_machine_stall(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_slow_disk_flush_is_detected_as_a_machine_stall(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     flushed = threading.Event()
     monkeypatch.setattr(stall_detector, "FLUSH_PERIOD_S", 0.001)
     monkeypatch.setattr("dkv.runtime.linux.sync_data", lambda _: flushed.wait(10.0))
@@ -96,7 +96,7 @@ async def test_a_measurement_is_repeated_if_the_machine_stalled_during_it(
 
 
 @pytest.mark.asyncio
-async def test_an_error_is_retried_only_if_a_machine_stall_may_have_caused_it(
+async def test_a_failed_measurement_is_retried_only_if_the_machine_stalled_during_it(
     runner: Runner, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pausing(monkeypatch, 0.1, 61.0)
@@ -107,7 +107,7 @@ async def test_an_error_is_retried_only_if_a_machine_stall_may_have_caused_it(
 
 
 @pytest.mark.asyncio
-async def test_the_last_attempt_counts_even_if_the_machine_stalled(
+async def test_the_result_of_the_last_allowed_attempt_is_kept_even_if_the_machine_stalled(
     runner: Runner, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pausing(monkeypatch, *[9.0] * ATTEMPTS * 2)
@@ -142,7 +142,7 @@ class Failing:
 
 
 @pytest.mark.asyncio
-async def test_a_start_that_failed_in_a_stall_is_retried_in_a_new_directory_keeping_the_old(
+async def test_a_cluster_start_that_failed_during_a_machine_stall_is_retried_in_a_new_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     files = RunFiles(tmp_path, {})

@@ -45,7 +45,7 @@ def test_the_full_matrix_covers_all_required_connection_counts_sizes_and_operati
         (["*@follower 64c", "batch-*"], ["get-linearizable@follower 64c", "get-none@follower 64c", "batch-100@leader"]),
     ],
 )
-def test_the_only_filter_selects_the_matching_workloads(only: list[str], names: list[str]) -> None:
+def test_the_option_named_only_selects_the_matching_workloads(only: list[str], names: list[str]) -> None:
     found = [matrix.name(cell) for cell in matrix.narrowed(matrix.quick(), only)]
     assert all(any(name.startswith(wanted) for name in found) for wanted in names)
     assert [name for name in found if "set@" in name] == [name for name in found if "set@" in name and "set" in only[0]]

@@ -31,7 +31,7 @@ async def test_each_system_gets_overview_results_only_for_the_loads_that_it_supp
     assert any("requests failed" in sentence for sentence in scene.progress.said)
 
 
-async def test_background_writers_start_before_the_reader_and_the_servers_count_both(tmp_path: Path) -> None:
+async def test_background_writers_start_before_the_measured_reader(tmp_path: Path) -> None:
     scene = Scene(tmp_path)
     nodes = scene.contenders["dkv"]
     nodes.completed = {overview.WRITERS: 900}
@@ -41,7 +41,7 @@ async def test_background_writers_start_before_the_reader_and_the_servers_count_
     assert (measured.counted.completed, measured.beside.completed, measured.served) == (200, 900, 1100)
 
 
-async def test_an_overview_run_gets_the_same_caveats_as_a_matrix_run(tmp_path: Path) -> None:
+async def test_the_overview_benchmark_reports_the_same_caveats_as_the_full_benchmark(tmp_path: Path) -> None:
     scene = Scene(tmp_path)
     await overview.measure(scene.runner, ("dkv",), 1)
     recorded = recording.read(scene.path)

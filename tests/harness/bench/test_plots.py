@@ -133,7 +133,7 @@ def test_svg_charts_are_well_formed_small_and_labelled(drawn: dict[str, Chart]) 
 
 
 @pytest.mark.slow
-def test_the_same_chart_gives_the_same_bytes(drawn: dict[str, Chart]) -> None:
+def test_rendering_a_chart_twice_gives_identical_svg_bytes(drawn: dict[str, Chart]) -> None:
     for stem in ("ratios-etcd", "latency-set-leader", "failover-3-nodes"):
         image = plots.svg(drawn[stem])
         assert image == plots.svg(drawn[stem])

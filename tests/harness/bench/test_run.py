@@ -103,7 +103,7 @@ async def test_repeated_leader_changes_drop_only_the_affected_measurement(scene:
 
 @pytest.mark.asyncio
 @pytest.mark.slow
-async def test_a_measurement_is_repeated_if_the_servers_count_differs_from_the_generators(scene: Scene) -> None:
+async def test_a_measurement_is_repeated_if_servers_and_load_generator_count_different_totals(scene: Scene) -> None:
     scene.contenders["dkv"].miscounted = {3}
     found = await scene.run(SET)
     assert [sample.served for sample in found.samples] == [200] * 4
@@ -113,7 +113,7 @@ async def test_a_measurement_is_repeated_if_the_servers_count_differs_from_the_g
 
 @pytest.mark.asyncio
 @pytest.mark.slow
-async def test_each_system_keeps_the_number_of_connections_that_served_it_best(scene: Scene) -> None:
+async def test_each_system_is_measured_with_the_connection_count_that_gave_the_best_throughput(scene: Scene) -> None:
     for contender in scene.contenders.values():
         contender.connection_counts = (1, 4, 16, ONE_EACH)
     scene.contenders["dkv"].completed = {64: 900, 16: 300}
@@ -125,7 +125,7 @@ async def test_each_system_keeps_the_number_of_connections_that_served_it_best(s
 
 
 @pytest.mark.asyncio
-async def test_etcd_is_measured_once_where_its_protocol_does_not_matter(scene: Scene) -> None:
+async def test_only_one_etcd_variant_is_measured_when_the_client_protocol_does_not_matter(scene: Scene) -> None:
     measured = []
 
     async def note(runner: Runner, systems: Sequence[str], repetitions: int) -> None:
@@ -139,7 +139,7 @@ async def test_etcd_is_measured_once_where_its_protocol_does_not_matter(scene: S
 
 @pytest.mark.asyncio
 @pytest.mark.slow
-async def test_a_workload_that_a_system_cannot_serve_is_skipped_for_it_and_noted_once(scene: Scene) -> None:
+async def test_an_unsupported_workload_is_skipped_for_that_system_with_a_single_note(scene: Scene) -> None:
     scene.contenders["etcd"].unable = {"get"}
     found = await scene.run(GET, SET)
     assert {(sample.system, sample.cell) for sample in found.samples} == {("dkv", GET), ("dkv", SET), ("etcd", SET)}
@@ -178,7 +178,7 @@ def figure(number: int, **changes: Any) -> Figure:
 
 @pytest.mark.asyncio
 @pytest.mark.slow
-async def test_a_continued_run_records_which_part_each_result_belongs_to(scene: Scene) -> None:
+async def test_a_resumed_run_records_which_invocation_produced_each_result(scene: Scene) -> None:
     await scene.run(SET)
     scene.runner.files.figure(figure(1))
     earlier = recording.read(scene.path)
@@ -241,7 +241,7 @@ def test_a_full_disk_is_reported_and_the_existing_manifest_is_kept(tmp_path: Pat
         RunFiles(files.path / recording.SAMPLES / "run", {"git": None})
 
 
-def test_in_turn_rotates_which_system_goes_first() -> None:
+def test_the_system_that_is_measured_first_changes_with_each_round() -> None:
     assert [in_turn("abc", number)[0] for number in range(4)] == ["a", "b", "c", "a"]
     assert in_turn((), 3) == []
 
@@ -285,7 +285,7 @@ def test_the_fake_system_and_the_real_one_both_have_the_methods_that_a_run_uses(
 
 
 @pytest.mark.asyncio
-async def test_cancelling_a_run_stops_all_systems_and_keeps_only_a_broken_systems_data(scene: Scene) -> None:
+async def test_cancelling_a_run_stops_all_systems_and_deletes_the_data_of_the_healthy_ones(scene: Scene) -> None:
     loading = asyncio.Event()
 
     async def load(*_: object) -> LoadResult:
@@ -342,7 +342,7 @@ def test_the_order_of_systems_rotates_in_each_round(rounds: int) -> None:
     assert [block.round for block in stage.blocks] == sorted(block.round for block in stage.blocks)
 
 
-def test_workloads_of_one_cluster_size_share_a_stage_that_starts_only_the_needed_systems() -> None:
+def test_workloads_are_grouped_into_one_stage_per_cluster_size() -> None:
     cells = [
         Cell(operation="set", target="leader", connections=1),
         Cell(operation="get", target="leader", connections=1, level="linearizable", nodes=5),
@@ -353,7 +353,7 @@ def test_workloads_of_one_cluster_size_share_a_stage_that_starts_only_the_needed
     assert stages[1].systems == ("dkv", "etcd", "zookeeper")
 
 
-def test_warm_ups_do_not_count_and_are_short() -> None:
+def test_warm_up_rounds_are_short_and_excluded_from_the_results() -> None:
     cell = Cell(operation="set", target="leader", connections=1)
     warm_up, counted = (run.Block("dkv", cell, number) for number in (0, 1))
     assert (warm_up.counts, counted.counts) == (False, True)
@@ -369,7 +369,7 @@ def test_warm_ups_do_not_count_and_are_short() -> None:
         ("etcd", 0, True, (1, 2.0)),
     ],
 )
-def test_a_jvm_is_warmed_up_longer_and_with_many_calls(
+def test_zookeeper_gets_a_longer_warm_up_with_more_connections_than_etcd(
     system: str, number: int, is_first: bool, wanted: tuple[int, float]
 ) -> None:
     block = run.Block(system, Cell(operation="set", target="leader", connections=1), number)
@@ -377,7 +377,7 @@ def test_a_jvm_is_warmed_up_longer_and_with_many_calls(
     assert (cell.connections, seconds) == wanted
 
 
-def test_the_default_quick_matrix_against_etcd_is_estimated_at_about_twenty_minutes() -> None:
+def test_the_estimated_duration_of_the_quick_benchmark_against_etcd_is_about_twenty_minutes() -> None:
     stages = run.stages(matrix.quick(), ("dkv", "etcd-grpc", "etcd"), 5, matrix.is_able)
     assert 900.0 < run.estimate_s(stages, 4.0) <= 1_320.0
 

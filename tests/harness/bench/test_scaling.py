@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from tests.harness.bench.fake_contenders import Scene
 
 
-def test_offered_rates_are_fractions_of_the_slowest_system_plus_higher_ones_for_the_faster() -> None:
+def test_a_faster_system_is_offered_the_request_rates_of_the_slowest_plus_higher_rates() -> None:
     assert rates({"dkv": 8_800.0, "etcd": 3_170.0}) == {
         "dkv": [790, 1_600, 2_400, 4_400, 6_600],
         "etcd": [790, 1_600, 2_400],
@@ -25,7 +25,7 @@ def test_offered_rates_are_fractions_of_the_slowest_system_plus_higher_ones_for_
 
 @pytest.mark.slow
 @given(st.dictionaries(st.text(), st.floats(0.1, 1e6), min_size=1))
-def test_all_systems_share_some_offered_rates_and_none_is_offered_its_full_capacity(closed: dict[str, float]) -> None:
+def test_open_loop_rates_overlap_between_systems_and_stay_below_each_systems_capacity(closed: dict[str, float]) -> None:
     found = rates(closed)
     common = set.intersection(*map(set, found.values()))
     assert len(common) >= (1 if min(closed.values()) < 10 else len(SHARES))

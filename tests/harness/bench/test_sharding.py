@@ -22,7 +22,7 @@ from tests.dkv.client.conftest import Answer, ScriptedNode
 
 
 @pytest.mark.asyncio
-async def test_the_generator_follows_redirects_and_counts_all_else_as_failures() -> None:
+async def test_the_load_generator_follows_redirects_and_counts_other_errors_as_failures() -> None:
     old, new = ScriptedNode(), ScriptedNode()
     old.script = [
         Answer(),
@@ -50,7 +50,7 @@ def table(*groups: str, epoch: int = 1) -> dict[str, Any]:
     return {"groups": rows, "epochs": [1, epoch]}
 
 
-def test_a_node_without_replicas_or_leaderships_counts_towards_unevenness() -> None:
+def test_the_imbalance_measure_includes_nodes_without_replicas_or_leaderships() -> None:
     assert sharded_nodes.unevenness(table("abc", "ab", "ab"), "abc") == {"slots": 2, "replicas": 2, "leaderships": 3}
 
 
@@ -65,7 +65,7 @@ def test_percentiles_round_up() -> None:
 
 
 @pytest.mark.slow
-def test_the_summary_has_ratios_to_one_group_and_the_worst_round_of_errors(tmp_path: Path) -> None:
+def test_the_sharding_summary_compares_results_with_a_single_group_cluster(tmp_path: Path) -> None:
     manifest = {**part(["x"]), "ended": "interrupted", "matrix": "shards"}
     files = recording.RunFiles(tmp_path / "run", manifest)
     for system, name, values in (

@@ -22,7 +22,7 @@ VALUES = st.lists(st.floats(0.001, 1e6), min_size=2, max_size=30)
 
 
 @given(VALUES)
-def test_a_spread_has_the_minimum_maximum_count_and_ordered_quartiles(values: list[float]) -> None:
+def test_summary_statistics_contain_minimum_maximum_count_and_ordered_quartiles(values: list[float]) -> None:
     found = spread(values)
     assert found.low <= found.percentile(0.25) <= found.median <= found.percentile(0.75) <= found.high
     assert (found.low, found.high, found.count) == (min(values), max(values), len(values))
@@ -38,9 +38,7 @@ def test_a_spread_has_the_minimum_maximum_count_and_ordered_quartiles(values: li
         ([math.inf] * 2, 0.0),
     ],
 )
-def test_a_spreads_relative_width_is_its_range_as_a_fraction_of_the_median(
-    values: list[float], relative: float
-) -> None:
+def test_the_relative_spread_is_the_range_divided_by_the_median(values: list[float], relative: float) -> None:
     assert spread(values).relative == pytest.approx(relative)
 
 
@@ -50,7 +48,7 @@ def test_infinite_values_count_towards_the_median() -> None:
     assert spread([1.0, math.inf]).median == math.inf
 
 
-def test_spread_rejects_an_empty_list_and_nan() -> None:
+def test_summary_statistics_reject_an_empty_list_and_nan() -> None:
     with pytest.raises(AssertionError, match="nothing"):
         spread([])
     with pytest.raises(AssertionError, match="not a number"):
@@ -79,7 +77,7 @@ def test_a_round_without_any_answer_gives_that_system_the_worst_possible_ratio()
     assert [statistics.ratio(*pair) for pair in slow] == [math.inf, 0.0]
 
 
-def test_by_cell_groups_samples_by_workload_and_system_in_round_order() -> None:
+def test_samples_are_grouped_by_workload_and_system_and_sorted_by_round() -> None:
     cells = [synthetic.set_cell(), synthetic.set_cell(256)]
     samples = synthetic.samples(Random(1), 3, ("dkv", "etcd"), cells)
     found = statistics.by_cell(reversed(samples))
@@ -93,7 +91,7 @@ def test_results_with_different_key_counts_are_grouped_separately() -> None:
     assert [list(systems) for systems in statistics.by_figure([one, two, one]).values()] == [["dkv"], ["dkv"]]
 
 
-def test_cpu_us_is_the_server_cpu_time_per_operation() -> None:
+def test_server_cpu_time_per_operation_is_computed_in_microseconds() -> None:
     cell = synthetic.set_cell()
     sample = synthetic.sample(Random(1), "dkv", cell, 0, completed=1_000_000, duration_s=10.0, server_cores=1.5)
     assert statistics.cpu_us(sample) == pytest.approx(15.0)
@@ -115,7 +113,7 @@ def test_the_confidence_interval_of_a_median_lies_within_the_range_of_the_values
     assert min(values) <= found.low <= found.high <= max(values)
 
 
-def test_few_rounds_give_an_interval_from_minimum_to_maximum_with_lower_confidence() -> None:
+def test_with_few_rounds_the_confidence_interval_spans_all_values_at_a_level_below_95_per_cent() -> None:
     found = statistics.of_median([1.0, 2.0, 3.0, 4.0, 5.0], Random(1))
     assert found == Interval(1.0, 5.0, 0.9375)
     assert statistics.of_median([1.0, 2.0, 3.0], Random(1)).level == 0.75
@@ -143,9 +141,7 @@ def test_the_ratio_to_a_median_of_zero_is_infinite() -> None:
         (Interval(0.5, 0.5, 0.0), False, False),
     ],
 )
-def test_an_interval_from_one_or_two_rounds_never_counts_as_above_or_below_one(
-    interval: Interval, above: bool, below: bool
-) -> None:
+def test_a_ratio_from_only_one_or_two_rounds_is_never_significant(interval: Interval, above: bool, below: bool) -> None:
     assert (interval.is_above_one, interval.is_below_one) == (above, below)
 
 

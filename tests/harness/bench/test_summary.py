@@ -59,7 +59,7 @@ def test_the_summary_page_has_its_headings_in_the_expected_order(run: Path) -> N
 
 
 @pytest.mark.slow
-def test_the_summarys_only_block_quote_is_the_abstract_from_its_json(run: Path) -> None:
+def test_the_summary_page_quotes_the_same_abstract_as_the_json_summary(run: Path) -> None:
     (quote,) = (line for line in page(run).splitlines() if line.startswith("> "))
     found = json.loads((run / summary.JSON).read_bytes())
     assert quote == f"> {found['abstract']}"
@@ -87,7 +87,7 @@ def test_every_median_in_a_summary_table_is_shown_with_its_range(run: Path) -> N
     assert all(re.fullmatch(r"\S+ \[\S+, \S+\]", row[7]) for row in rows[1::2])
 
 
-def test_open_loops_are_compared_by_their_latency() -> None:
+def test_open_loop_results_are_compared_by_p99_latency() -> None:
     cell = CELLS[-1]
     samples = [
         synthetic.sample(Random(1), system, cell, number, completed=500, p99_ms=p99_ms)
@@ -111,7 +111,7 @@ def test_the_set_up_section_shows_the_contents_of_the_manifest(run: Path) -> Non
 
 
 @pytest.mark.slow
-def test_the_summary_mentions_parts_only_if_the_run_has_several(run: Path, tmp_path: Path) -> None:
+def test_the_summary_has_a_part_column_only_for_a_run_that_was_resumed(run: Path, tmp_path: Path) -> None:
     assert "| part |" not in page(run)
     later = {"began": "2026-11-23T13:00:00+00:00", "command": "dkv-harness bench --into run", "ended": "interrupted"}
     figures = [msgspec.structs.replace(one, part=2) for one in synthetic.figures(Random(1), SYSTEMS)]
@@ -162,7 +162,7 @@ def test_without_matplotlib_the_summary_is_written_without_plots(
 
 
 @pytest.mark.slow
-def test_a_run_with_only_individual_measurements_gets_a_summary(tmp_path: Path) -> None:
+def test_a_run_without_throughput_samples_still_gets_a_summary(tmp_path: Path) -> None:
     summary.write(synthetic.write(tmp_path / "run", [], synthetic.figures(Random(1), SYSTEMS)))
     assert re.search(r"in turn: 12 measurements\. .*: dkv [\d.]+ s \(", page(tmp_path / "run"))
     assert "## Operations" not in page(tmp_path / "run")
@@ -248,7 +248,7 @@ def test_the_abstract_of_a_run_against_another_build_states_the_throughput_ratio
 
 
 @pytest.mark.parametrize(("part", "is_paired"), [(1, True), (2, False)])
-def test_results_measured_in_the_same_part_are_paired_to_cancel_machine_drift(part: int, is_paired: bool) -> None:
+def test_results_are_paired_by_round_only_if_measured_in_the_same_invocation(part: int, is_paired: bool) -> None:
     figures = []
     for number in range(1, 6):
         figures.append(Figure(system="dkv", name="restart", round=number, value=2 * number, unit="s"))

@@ -79,7 +79,7 @@ def test_the_zipf_load_favours_a_few_scattered_keys_but_touches_most_keys() -> N
 
 
 @pytest.mark.slow
-def test_ycsb_d_reads_only_what_was_inserted_long_before() -> None:
+def test_ycsb_d_reads_a_new_key_only_long_after_the_key_was_inserted() -> None:
     cell = next(cell for cell in MIXES if cell.operation == "ycsb-d")
     inserted: dict[str, int] = {}
     recent = 0
@@ -103,13 +103,13 @@ def test_a_read_modify_write_counts_as_one_operation(operation: str, share: floa
     assert load.counted_share == pytest.approx(share, abs=0.01)
 
 
-def test_writes_that_may_reach_a_follower_ask_to_be_forwarded() -> None:
+def test_writes_spread_over_all_nodes_request_forwarding_to_the_leader() -> None:
     for target, path in (("leader", "/"), ("spread", "/?forward=1")):
         cell = Cell(operation="set", target=target, connections=1)
         assert {request.path for request in generate(cell, DKV, random.Random(1)).requests} == {path}
 
 
-def test_batches_are_of_a_hundred_different_keys() -> None:
+def test_each_batch_request_writes_a_hundred_distinct_keys() -> None:
     load = generate(Cell(operation="batch-100", target="leader", connections=1), DKV, random.Random(1))
     keys = [command["key"] for request in load.requests for command in json.loads(request.body)]
     assert len(keys) == len(set(keys)) == 1_000

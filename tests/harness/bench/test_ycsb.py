@@ -22,7 +22,7 @@ DRAWS = 10_000
         ("ycsb-f", {"read": 0.5, "read-modify-write": 0.5}),
     ],
 )
-def test_operations_are_drawn_by_their_shares(name: str, shares: dict[str, float]) -> None:
+def test_operation_frequencies_match_the_percentages_of_each_workload(name: str, shares: dict[str, float]) -> None:
     rng = random.Random(1)
     drawn = Counter(WORKLOADS[name].operation(rng).value for _ in range(DRAWS))
     assert {operation: count / DRAWS for operation, count in drawn.items()} == pytest.approx(shares, abs=0.015)
@@ -44,6 +44,6 @@ def test_the_latest_record_is_the_most_popular_in_ycsb_d(rank: int, inserted: in
     assert WORKLOADS["ycsb-d"].record(rank, 100, inserted) == record
 
 
-def test_scans_have_every_length_up_to_a_hundred() -> None:
+def test_scan_lengths_cover_the_range_from_one_to_a_hundred_keys() -> None:
     rng = random.Random(1)
     assert {scan_keys(rng) for _ in range(DRAWS)} == set(range(1, 101))

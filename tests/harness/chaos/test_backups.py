@@ -75,7 +75,7 @@ def test_a_run_without_any_backup_reports_that_and_omits_the_backup_check(tmp_pa
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_backups_begin_during_faults(seed: int) -> None:
+def test_backups_are_scheduled_to_start_while_a_fault_is_active(seed: int) -> None:
     plan, _ = planned(seed, "all", duration_s=60.0, rate=1.0)
     times = moments(plan, backups_for(plan.duration_s))
     assert times == sorted(times) == moments(plan, 3)

@@ -171,7 +171,9 @@ def test_a_two_minute_budget_covers_the_common_faults(machine: Machine, seed: in
 
 
 @pytest.mark.parametrize("seed", range(1, 7))
-def test_the_storage_run_damages_the_journal_then_a_segment_then_a_checkpoint(machine: Machine, seed: int) -> None:
+def test_storage_damage_is_planned_for_the_journal_then_a_segment_then_a_checkpoint(
+    machine: Machine, seed: int
+) -> None:
     machine.chaos(f"--budget 5m --seed {seed}")
     faults = machine.plans[4].faults
     damaged = [fault.parameters["preferred"] for fault in faults if "preferred" in fault.parameters]
@@ -185,7 +187,7 @@ def test_a_fault_kind_that_does_not_fire_is_planned_again_a_limited_number_of_ti
     assert "faults kill: planned, but not seen to fire" in machine.summary
 
 
-def test_a_budget_does_not_vary_explicit_options_even_if_they_equal_the_default(machine: Machine) -> None:
+def test_options_given_explicitly_stay_fixed_in_all_runs_of_a_time_budget(machine: Machine) -> None:
     given = "--nodes 5 --groups 1 --workload register --rate 300 --time 9 --faults pause --tls --backups 0"
     machine.chaos(f"--budget 2m {given} --setting keep_entries=7")
     plans = {(p.nodes, p.workloads, p.rate, p.duration_s, p.settings["keep_entries"]) for p in machine.plans}
@@ -198,14 +200,14 @@ def test_a_budget_does_not_vary_explicit_options_even_if_they_equal_the_default(
 @pytest.mark.parametrize(
     ("given", "delays_s"), [("--round-trip 1ms --flush 0", (0.001, 0)), ("--node-command old", (0, 0))]
 )
-def test_a_budget_does_not_vary_delays_that_are_given_or_possibly_unsupported(
+def test_network_and_disk_delays_stay_fixed_if_given_explicitly_or_with_a_custom_node_command(
     machine: Machine, given: str, delays_s
 ) -> None:
     machine.chaos(f"--budget 2m --seed 1 --time 3 --faults kill {given}")
     assert {(each.cluster.round_trip_s, each.cluster.flush_s) for each in machine.settings} == {delays_s}
 
 
-def test_a_passing_summary_lists_the_checked_and_the_unchecked_promises(machine: Machine) -> None:
+def test_the_summary_of_a_passing_run_lists_which_guarantees_were_checked_and_which_were_not(machine: Machine) -> None:
     machine.chaos("--budget 70s --seed 1")
     checked, _, left_out = machine.summary.partition("Left out:")
     assert "| promises checked | kept 4 |" in checked
@@ -228,14 +230,14 @@ def test_a_passing_summary_lists_the_checked_and_the_unchecked_promises(machine:
         (f"--budget 3m --system {__name__}:Store", []),
     ],
 )
-def test_the_options_determine_the_number_and_duration_of_runs_with_episodes(
+def test_the_options_determine_the_number_and_duration_of_step_by_step_fault_runs(
     machine: Machine, options: str, durations_s: list[float]
 ) -> None:
     assert machine.chaos(f"{options} --seed 1").exit_code == 0
     assert [plan.duration_s for plan in machine.plans if plan.episodes] == durations_s
 
 
-def test_episodes_respect_the_given_options(machine: Machine) -> None:
+def test_step_by_step_fault_runs_use_the_given_faults_node_count_rate_and_settings(machine: Machine) -> None:
     machine.chaos("--budget 3m --seed 1 --faults kill,pause --nodes 4 --rate 9 --setting keep_entries=7")
     (plan,) = (plan for plan in machine.plans if plan.episodes)
     assert (plan.kinds, plan.nodes, plan.rate, plan.settings["keep_entries"]) == (("kill", "pause"), 4, 9, 7)
@@ -250,7 +252,7 @@ def test_episodes_respect_the_given_options(machine: Machine) -> None:
         (f"--system {__name__}:Store", "elects_by_majority"),
     ],
 )
-def test_options_that_make_episodes_impossible_are_refused_before_any_run(
+def test_the_episodes_option_is_refused_together_with_incompatible_options(
     machine: Machine, options: str, reason: str
 ) -> None:
     refused = machine.chaos(f"--episodes {options}")
@@ -265,7 +267,7 @@ def test_the_summary_says_why_liveness_during_faults_was_not_checked(machine: Ma
     assert f'check "liveness during faults": {why}' in machine.summary
 
 
-def test_a_passing_budget_ends_with_the_totals_what_was_not_tested_and_the_summary(machine: Machine) -> None:
+def test_passing_output_ends_with_totals_untested_items_and_the_summary_path(machine: Machine) -> None:
     machine.found = lambda _: [checks.crashes([])]
     machine.idle_kind = "pause"
     lines = machine.chaos("--budget 10m --seed 1").stdout.rpartition("\n\n")[2].splitlines()
@@ -282,20 +284,20 @@ def test_a_budget_with_five_replicas_uses_clusters_of_five_nodes(machine: Machin
     assert {plan.nodes for plan in machine.plans} == {5}
 
 
-def test_the_retry_of_an_undecided_run_keeps_the_workload_that_got_no_answer(machine: Machine) -> None:
+def test_a_workload_that_never_gets_an_answer_leaves_the_overall_result_undecided(machine: Machine) -> None:
     unanswered = Check(name=pipelines.NAME, validity=Validity.UNKNOWN, sentence="no pipeline was answered")
     machine.found = lambda _: [unanswered] if "pipeline" in machine.plans[-1].workloads else []
     assert machine.chaos("--budget 4m --seed 1 --groups 1").exit_code == 2
 
 
-def test_a_requested_fault_gets_clusters_large_enough_for_it(machine: Machine) -> None:
+def test_the_cluster_size_is_raised_to_the_minimum_that_a_requested_fault_needs(machine: Machine) -> None:
     assert machine.chaos("--budget 1m --faults split-vote,move-slots").exit_code == 0
     assert {plan.nodes for plan in machine.plans} == {5}
     assert "it takes 5 nodes" in machine.chaos("--budget 1m --faults split-vote --nodes 3").output
 
 
 @pytest.mark.parametrize(("adapter", "more"), [("Store", set()), ("Damageable", {"corruption"})])
-def test_a_budget_for_another_store_uses_only_what_its_adapter_supports(
+def test_runs_against_another_store_use_only_the_features_that_its_adapter_supports(
     machine: Machine, adapter: str, more: set[str]
 ) -> None:
     assert machine.chaos(f"--budget 3m --seed 1 --system {__name__}:{adapter}").exit_code == 0
@@ -304,13 +306,13 @@ def test_a_budget_for_another_store_uses_only_what_its_adapter_supports(
     assert "power (all): there is no /dev/fuse" in machine.summary
 
 
-def test_a_too_short_budget_is_refused_with_the_minimum_that_works(machine: Machine) -> None:
+def test_a_time_budget_that_is_too_short_is_refused_with_the_required_minimum(machine: Machine) -> None:
     refused = machine.chaos("--budget 20s --time 12")
     assert (refused.exit_code, machine.plans) == (64, [])
     assert machine.chaos(f"--budget {refused.output.split()[-1]} --time 12").exit_code == 0
 
 
-def test_a_budget_ends_at_a_new_violation_but_not_at_a_known_one(machine: Machine) -> None:
+def test_a_series_of_runs_stops_at_a_new_violation_but_not_at_a_known_one(machine: Machine) -> None:
     Path("known.toml").write_text('[[known]]\nname = "old"\nchecks = ["crashes"]\nsentence = "signal 11"\n')
     machine.found = lambda run: CRASH if run == 1 else [checks.crashes(["n2 logged: panic"])]
     done = machine.chaos("--budget 10m --seed 7 --known known.toml")
@@ -349,7 +351,9 @@ def test_a_run_cut_off_by_the_end_of_the_budget_is_reported_as_having_no_verdict
 
 
 @pytest.mark.parametrize("endless", [2, 3], ids=["first try", "second try"])
-def test_a_budget_does_not_pass_if_its_last_cluster_is_not_seen_to_recover(machine: Machine, endless: int) -> None:
+def test_the_result_is_undecided_if_time_runs_out_before_the_last_cluster_recovers(
+    machine: Machine, endless: int
+) -> None:
     machine.cut_off = TimeoutError
     machine.found = lambda run: UNDECIDED if run == 2 else []
     machine.overhead_s = lambda run: 1e6 if run == endless else 6
@@ -377,7 +381,7 @@ def test_a_violation_in_a_retry_is_reported_with_the_retrys_folder(machine: Mach
     assert "seed-1001-again" in (machine.out / "junit.xml").read_text()
 
 
-def test_an_interrupted_budget_exits_with_130_and_its_summary_says_so(machine: Machine) -> None:
+def test_an_interrupted_series_of_runs_exits_with_130_and_writes_a_summary(machine: Machine) -> None:
     machine.found = Mock(side_effect=[[], KeyboardInterrupt, KeyboardInterrupt])
     assert machine.chaos("--budget 10m --seed 1").exit_code == 130
     assert "Spent 0:52 of a budget of 10:00, with --seed 1.\n- The command was interrupted." in machine.summary
@@ -386,13 +390,13 @@ def test_an_interrupted_budget_exits_with_130_and_its_summary_says_so(machine: M
     assert not ElementTree.parse(machine.out / "junit.xml").findall("testcase")
 
 
-def test_a_budget_rerun_with_its_printed_seed_keeps_the_finished_runs(machine: Machine) -> None:
+def test_rerunning_with_the_printed_seed_reuses_the_results_of_finished_runs(machine: Machine) -> None:
     first = json.loads(machine.chaos("--budget 70s -o json").stdout.splitlines()[-1])
     again = json.loads(machine.chaos(f"--budget 70s -o json --seed {first['budget_seed']}").stdout.splitlines()[-1])
     assert again["valid"] > again["kept"] == first["valid"] == 2
 
 
-def test_a_passing_series_reports_missing_tools_and_unmet_assumptions(machine: Machine) -> None:
+def test_the_summary_reports_missing_tools_and_unmet_assumptions_even_if_all_runs_pass(machine: Machine) -> None:
     done = machine.chaos(f"--seeds 1 --time 6 --system {__name__}:Store")
     assert done.exit_code == 0
     for text in (done.stderr, machine.summary):
@@ -417,7 +421,7 @@ def test_a_stored_verdict_is_reused_only_while_the_node_program_is_unchanged(mac
     assert "Skipped: 1 seed" in machine.summary
 
 
-def test_a_budget_reruns_in_its_folder_after_a_fix_even_if_the_faults_differ(machine: Machine) -> None:
+def test_the_output_folder_can_be_reused_after_the_node_program_has_changed(machine: Machine) -> None:
     program = Path("store")
     program.touch(0o755)
     options = f"--budget 70s --seed 1 --system {__name__}:Store --node-command ./store"
@@ -440,7 +444,7 @@ def run_episodes_as_an_older_version(machine: Machine, monkeypatch: pytest.Monke
 
 
 @pytest.mark.parametrize("options", ["--seeds 1 --time 6", "--budget 70s --seed 1"])
-def test_episodes_can_be_rerun_in_an_output_folder_of_an_older_version(
+def test_the_episodes_option_can_reuse_an_output_folder_of_an_older_version(
     machine: Machine, monkeypatch: pytest.MonkeyPatch, options: str
 ) -> None:
     machine.found = lambda run: CRASH if run == 1 else []
@@ -452,7 +456,7 @@ def test_episodes_can_be_rerun_in_an_output_folder_of_an_older_version(
 
 
 @pytest.mark.parametrize("other", ["--time 7", "--nodes 5", "--rate 9", "--tls"])
-def test_the_folder_of_an_older_version_is_refused_for_other_options(
+def test_an_output_folder_of_an_older_version_is_refused_if_the_options_differ(
     machine: Machine, monkeypatch: pytest.MonkeyPatch, other: str
 ) -> None:
     assert run_episodes_as_an_older_version(machine, monkeypatch, "--seeds 1 --time 6").exit_code == 0
@@ -467,14 +471,16 @@ def test_the_folder_of_an_older_version_is_refused_for_other_options(
         ("--seeds 1 --faults kill,pause", "--seeds 1 --faults kill,isolate-leader", True),
     ],
 )
-def test_the_folder_of_an_older_version_is_refused_for_other_faults(machine, monkeypatch, before, now, is_refused):
+def test_an_output_folder_of_an_older_version_is_refused_if_the_faults_differ(
+    machine, monkeypatch, before, now, is_refused
+):
     monkeypatch.setattr("sys.argv", ["dkv-harness", "chaos", "--episodes", *before.split()])
     assert run_episodes_as_an_older_version(machine, monkeypatch, f"--time 6 {before}").exit_code == 0
     monkeypatch.setattr("sys.argv", ["dkv-harness", "chaos", *now.split(), "--episodes"])
     assert ("holds a run with other options" in machine.chaos(f"--episodes --time 6 {now}").output) is is_refused
 
 
-def test_a_budget_counts_the_time_spent_before_entering_the_network_namespace(
+def test_the_time_budget_includes_the_time_spent_before_entering_the_network_namespace(
     machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     inherited = {}

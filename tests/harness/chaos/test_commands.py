@@ -90,7 +90,7 @@ def test_an_invalid_run_is_summarised_as_text_and_as_json(tmp_path: Path, capsys
 @pytest.mark.parametrize(
     ("asked_s", "is_replay", "used_s"), [(None, False, 30), (5, False, 5), (math.inf, False, None), (None, True, None)]
 )
-def test_a_run_recorded_before_the_writeback_option_replays_without_writeback(
+def test_replaying_an_old_run_without_a_recorded_writeback_delay_disables_disk_writeback(
     asked_s: float | None, is_replay: bool, used_s: float | None
 ) -> None:
     assert commands._writeback_s(asked_s, "zookeeper", MANIFEST if is_replay else None, fuse=False) == used_s

@@ -38,7 +38,7 @@ def test_a_run_is_valid_if_damaged_nodes_are_repaired_or_replaced(
 
 
 @pytest.mark.slow
-def test_a_node_that_never_repairs_is_a_violation_and_blocks_further_damage_and_removal(tmp_path: Path) -> None:
+def test_a_damaged_node_that_never_repairs_itself_is_a_violation(tmp_path: Path) -> None:
     plan, operations = planned(1, "", duration_s=30.0, rate=5.0)
     faults = (fault(1, "flip-bit", 1, 1, "n2"), fault(2, "cut-file", 5, 1, "n3"), fault(3, "remove", 6, 1, "n4"))
     verdict = executed(tmp_path / "run", (replace(plan, faults=faults), operations), ["never mends"])
@@ -47,7 +47,7 @@ def test_a_node_that_never_repairs_is_a_violation_and_blocks_further_damage_and_
     assert [record.get("fired") for record in injections(tmp_path / "run")] == [None, False, False]
 
 
-def test_damage_waits_for_a_membership_change_and_the_next_change_waits_for_the_repair(tmp_path: Path) -> None:
+def test_file_damage_and_membership_changes_are_injected_one_after_another(tmp_path: Path) -> None:
     plan, operations = planned(1, "", rate=5.0)
     faults = (fault(1, "remove", 1, 2, "n2"), fault(2, "flip-bit", 1.5, 1, "n3"), fault(3, "leave", 2, 1, "n4"))
     verdict = executed(tmp_path / "run", (replace(plan, faults=faults), operations))
@@ -56,7 +56,7 @@ def test_damage_waits_for_a_membership_change_and_the_next_change_waits_for_the_
     assert began_s == [pytest.approx(at_s, abs=0.5) for at_s in (1.0, 3.3, 4.8)]
 
 
-def test_damage_is_still_injected_after_removals_that_had_no_effect(tmp_path: Path) -> None:
+def test_damage_is_still_injected_after_node_removals_that_had_no_effect(tmp_path: Path) -> None:
     plan, operations = planned(1, "", duration_s=20.0, rate=5.0)
     faults = (fault(1, "purge", 1, 3, "all"), fault(2, "lose-file", 8, 1, "any"))
     executed(tmp_path / "run", (replace(plan, nodes=3, faults=faults), operations))
@@ -80,7 +80,9 @@ def test_only_a_node_with_a_new_identity_may_restart_with_term_and_log_at_zero(i
 
 
 @pytest.mark.parametrize(("start", "excused"), [(0, False), (10, True), (20, True), (30, False)])
-def test_a_damaged_nodes_exit_is_excused_until_the_node_is_replaced(start: int, excused: bool) -> None:
+def test_the_exit_of_a_damaged_node_does_not_count_as_a_crash_until_the_node_is_replaced(
+    start: int, excused: bool
+) -> None:
     armed = [Armed("n1", 10, crashes.DAMAGE), Armed("n2", 0, crashes.DAMAGE), Armed("n1", 30, crashes.REPLACED)]
     told = list(crashes.sentences(Life("n1", start, start + 10, 2), b"", armed, crashes.dkv_sign))
     assert told == ([] if excused else ["n1 ended with exit code 2 by itself"])

@@ -39,7 +39,7 @@ def test_replica_digests_are_compared_at_the_end_of_a_run(
     assert told in verdict.sentence
 
 
-def test_lost_writes_are_counted_and_the_failover_is_named() -> None:
+def test_the_lost_write_message_gives_the_number_of_lost_writes_and_the_leader_change() -> None:
     def done(f: str, value: object, time_s: float, node: str) -> Event:
         return Event(process=0, type=EventType.OK, f=f, key="k", value=value, time_s=time_s, node=node)
 
@@ -69,7 +69,7 @@ def test_a_plan_with_periodic_faults_can_leave_out_cas_operations() -> None:
 
 @pytest.mark.parametrize(("every_s", "is_kept"), [(5.0, True), (0.1, False)])
 @pytest.mark.slow
-def test_periodic_faults_wait_for_recovery_and_the_verdict_says_if_the_pace_was_kept(
+def test_the_next_periodic_fault_waits_until_the_cluster_has_recovered(
     every_s: float, is_kept: bool, tmp_path: Path
 ) -> None:
     pair = draw(

@@ -31,5 +31,5 @@ async def checked(expires_after_s, latency_s):
     ("expires_after_s", "latency_s", "result"),
     [(0.6, 0.01, "valid"), (8, 0.01, "valid"), (inf, 0.01, "invalid"), (inf, 1, "left out")],
 )
-def test_the_idle_phase_check_fails_if_a_key_expires_later_than_its_bound(expires_after_s, latency_s, result):
+def test_the_check_fails_if_a_key_expires_too_late_on_an_idle_cluster(expires_after_s, latency_s, result):
     assert run(checked(expires_after_s, latency_s)) == result

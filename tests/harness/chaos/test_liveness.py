@@ -49,7 +49,7 @@ def test_a_healthy_system_passes_the_liveness_check_for_each_fault(tmp_path):
     assert checked(tmp_path, COMPLETE_FAILURES).detail == {"faults": len(COMPLETE_FAILURES)}
 
 
-def test_recovery_only_after_healing_is_a_violation(tmp_path):
+def test_a_majority_that_serves_only_after_the_fault_is_healed_violates_liveness(tmp_path):
     check = checked(tmp_path, ISOLATED_LEADER, without_failover)
     assert check.validity == "invalid"
     assert check.time_s < 1

@@ -27,7 +27,7 @@ from dkv_harness.chaos.origin import folder_for, relative_names
         ("etcd", None, "started/etcd started/Makefile", "here"),
     ],
 )
-def test_a_replay_uses_the_folder_that_contains_the_files_named_by_the_run(
+def test_a_replay_runs_in_the_folder_that_contains_the_recorded_program_or_adapter(
     system: str, command: str | None, files: str, expected: str, tmp_path: Path
 ) -> None:
     for name in (*files.split(), "project/runs/bad/plan.json"):

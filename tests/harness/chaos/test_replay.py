@@ -42,7 +42,7 @@ def replay(tmp_path, monkeypatch):
         ("valid unknown valid", 2, 3, "out/try-2"),
     ],
 )
-def test_a_replay_with_reruns_reports_the_worst_try(replay, verdicts, code, tries, run):
+def test_a_replay_with_several_attempts_reports_the_worst_result(replay, verdicts, code, tries, run):
     done = replay(verdicts, "--reruns 3 -o json")
     told = json.loads(done.stdout)
     assert (done.exit_code, told["tries"], told["run"]) == (code, tries, run)
@@ -58,6 +58,6 @@ def test_replay_output_shows_the_number_of_tries_and_the_next_command(replay):
     assert "dkv-harness chaos --replay out/try-2 --reruns 10\n" in shown
 
 
-def test_data_of_earlier_valid_tries_is_deleted(replay):
+def test_a_replay_deletes_the_cluster_data_of_earlier_attempts_that_passed(replay):
     replay("valid unknown invalid", "--reruns 3")
     assert {path.parent.name for path in Path("out").glob("*/cluster")} == {"try-2", "try-3"}

@@ -102,7 +102,9 @@ BUGS = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("bug", "workload", "faults", "check"), [(bug, *case) for bug, case in BUGS.items()])
-def test_each_bug_is_found_and_explained(tmp_path: Path, bug: str, workload: str, faults: str, check: str) -> None:
+def test_each_bug_injected_into_the_fake_system_is_found_and_explained(
+    tmp_path: Path, bug: str, workload: str, faults: str, check: str
+) -> None:
     shown = list[Progress]()
     verdict = executed(tmp_path / "run", planned(2, faults, workload), [bug], shown=shown)
     assert verdict.validity is Validity.INVALID
@@ -116,7 +118,7 @@ def test_each_bug_is_found_and_explained(tmp_path: Path, bug: str, workload: str
 
 
 @pytest.mark.slow
-def test_a_node_killed_after_its_leave_took_effect_is_not_expected_to_return(tmp_path: Path) -> None:
+def test_a_node_killed_after_leaving_the_cluster_is_not_expected_to_return(tmp_path: Path) -> None:
     """Killed in the midst of its leave, which was done: in one of a hundred runs of an unchanged node a false alarm."""
     verdict = executed(tmp_path / "run", planned(2, "add"), ["unheard leave"])
     assert verdict.validity is Validity.VALID, verdict.sentence
@@ -167,7 +169,7 @@ def test_a_run_refuses_a_directory_that_already_holds_a_run(tmp_path: Path) -> N
 
 
 @pytest.mark.slow
-def test_a_store_that_does_not_answer_is_not_valid(tmp_path: Path) -> None:
+def test_a_store_that_never_answers_fails_the_progress_check(tmp_path: Path) -> None:
     pair = planned(1, "", duration_s=4.0)
 
     async def body() -> Verdict:
@@ -197,7 +199,9 @@ def test_a_controller_can_end_the_clients_before_the_planned_duration(tmp_path: 
     assert (verdict.validity, verdict.statistics["elapsed_s"] < 10) == (Validity.VALID, True)
 
 
-def test_a_run_that_serves_only_its_final_reads_is_unknown(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_verdict_is_unknown_if_only_the_final_reads_succeed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     reach = FakeClient._reach
 
     async def refusing(client: FakeClient, *, effect: bool) -> object:
@@ -213,7 +217,9 @@ def test_a_run_that_serves_only_its_final_reads_is_unknown(tmp_path: Path, monke
 
 
 @pytest.mark.parametrize(("step", "error"), [("_wait_write", TimeoutError), ("compare", TimeoutAfterRecovery)])
-def test_a_runs_timeout_error_type_shows_whether_the_cluster_had_recovered(step, error, tmp_path, monkeypatch) -> None:
+def test_a_timeout_raises_different_errors_before_and_after_the_cluster_has_recovered(
+    step, error, tmp_path, monkeypatch
+) -> None:
     monkeypatch.setattr(FinalPhase, step, lambda _: asyncio.Event().wait())
     with pytest.raises(TimeoutError) as raised:
         executed(tmp_path / "run", planned(1, "", duration_s=3.0), within_s=15)
@@ -239,7 +245,7 @@ def test_a_verdict_counts_the_operations_faults_and_states_that_the_run_covered(
     assert bool(covered["states"]["new leader"]) == bool(faults)
 
 
-def test_watchers_left_unchecked_after_a_violation_do_not_count_as_covered(tmp_path: Path) -> None:
+def test_the_watch_workload_does_not_count_as_covered_if_a_violation_skipped_its_check(tmp_path: Path) -> None:
     plan, operations = planned(2, "kill")
     plan = msgspec.structs.replace(plan, mix={**plan.mix, BESIDE: ["watch"]})
     with patch("dkv_harness.chaos.side_clients.Watchers.prepare"):

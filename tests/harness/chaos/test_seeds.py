@@ -105,7 +105,7 @@ def test_ctrl_c_reports_the_seeds_that_were_already_judged(tmp_path: Path, capsy
     assert "unfinished work was not judged" in err
 
 
-def test_known_violation_patterns_match_a_stale_read_in_each_released_wording(tmp_path: Path) -> None:
+def test_known_violation_patterns_from_earlier_releases_still_match_a_stale_read(tmp_path: Path) -> None:
     verdict = executed(tmp_path / "run", planned(2, "kill"), ["lost write"])
     [check] = [check for check in verdict.checks if check.name == "linearizability"]
 

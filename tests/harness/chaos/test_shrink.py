@@ -91,7 +91,7 @@ def test_a_run_cut_off_by_the_time_limit_does_not_count_as_a_trial() -> None:
 
 
 @pytest.mark.parametrize(("needs_s", "first_s"), [(0.0, [9.5, 9.5, 9.5]), (20.0, [9.5, 25.0, 25.0])])
-def test_the_plan_cut_off_after_the_violation_is_tried_first(needs_s: float, first_s: list[float]) -> None:
+def test_shrinking_first_tries_ending_the_plan_just_after_the_violation(needs_s: float, first_s: list[float]) -> None:
     trials = Timed(lambda plan: plan.duration_s > needs_s)
     best = trials.shrinker(10_000).shrink(planned(4, "kill,partition", duration_s=25.0), violation_s=8.0)
     assert trials.durations_s[:3] == first_s
@@ -99,7 +99,7 @@ def test_the_plan_cut_off_after_the_violation_is_tried_first(needs_s: float, fir
     assert best.pair[0].duration_s == first_s[-1]
 
 
-def test_one_failure_confirms_a_smaller_plan_if_the_whole_plan_rarely_fails() -> None:
+def test_shrinking_accepts_a_smaller_plan_after_one_failure_if_the_original_rarely_fails() -> None:
     """The whole plan fails at its sixth run, the plan without faults at its second."""
     outcomes = iter([*[False] * 5, True, False, True])
     shrinker = Shrinker(lambda *_: Outcome(next(outcomes, False), 99.0), 2, lambda _: None)

@@ -20,12 +20,12 @@ def run_with(side_client, path):
     return verdict, [name for name, _, _ in spy.method_calls if name != "online_checks"]
 
 
-def test_a_complete_run_calls_all_steps_of_a_side_client_in_order(tmp_path):
+def test_a_complete_run_calls_all_hooks_of_an_auxiliary_client_in_order(tmp_path):
     _, steps = run_with(SideClient(), tmp_path)
     assert steps == ["prepare", "run", "after_reads", "finish", "assumptions", "stop", "checks", "exercised"]
 
 
-def test_a_violation_during_the_run_skips_a_side_clients_final_steps(tmp_path):
+def test_a_violation_skips_the_final_hooks_of_an_auxiliary_client(tmp_path):
     verdict, steps = run_with(Violated(), tmp_path)
     assert verdict.sentence.startswith("own check")
     assert steps == ["prepare", "run", "stop", "checks", "exercised"]

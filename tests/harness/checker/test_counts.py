@@ -16,14 +16,14 @@ def with_step_2_in_doubt():
 @pytest.mark.parametrize(
     ("steps", "validity"), [([1, 1, 2, 2], "valid"), ([0, 1], "invalid"), ([3], "invalid"), ([2, 1], "invalid")]
 )
-def test_successive_reads_must_not_go_back_or_show_an_unsent_transaction(steps, validity):
+def test_a_read_is_invalid_if_it_goes_back_in_time_or_shows_a_transaction_not_yet_sent(steps, validity):
     answers = with_step_2_in_doubt()
     for step in steps:
         answers.hear_step("count", "k", step, answers.known_step)
     assert answers.check().validity == validity
 
 
-def test_a_slow_read_may_return_the_state_from_when_it_began():
+def test_a_slow_read_that_returns_the_state_at_its_start_is_valid():
     answers = with_step_2_in_doubt()
     answers.hear_step("wait", "k", 2, 1)
     answers.hear_step("count", "k", 1, 1)
@@ -45,7 +45,7 @@ def test_a_request_kind_that_was_never_answered_leaves_the_check_undecided(missi
     assert (answers.check().validity, answers.check().sentence) == ("unknown", f"no {missing} was answered")
 
 
-def test_violation_lists_the_last_operations():
+def test_a_violation_report_lists_the_most_recent_operations():
     answers = with_step_2_in_doubt()
     answers.hear_step("count", "done/", 0, 1)
     operations = answers.check().last_operations

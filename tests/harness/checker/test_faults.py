@@ -60,12 +60,12 @@ def test_reducing_a_linearizable_history_never_creates_a_violation(model: str) -
             assert not reduction.refuted(kept), f"seed {seed}: {kept}"
 
 
-def test_there_are_at_least_13_history_faults_with_unique_names() -> None:
+def test_there_are_at_least_13_uniquely_named_ways_to_corrupt_a_history() -> None:
     assert len(FAULTS) >= 13
     assert len({fault.name for fault in FAULTS}) == len(FAULTS)
 
 
-def test_an_explanation_calls_neither_of_two_overlapping_writes_newer() -> None:
+def test_an_explanation_does_not_call_a_write_newer_than_an_overlapping_write() -> None:
     steps = (wrote("@a", 1, 3), wrote("@b", 2, 4), read("@b", 5, 6), read("@a", 7, 8))
     history = broken(Fault("overlap", "register", steps, ""), random.Random(0), 100, 4)
     assert "although @b had been acknowledged" in explain(MODELS["register"], "k", history).sentence

@@ -82,7 +82,7 @@ def test_an_undecided_key_does_not_hide_a_violation_on_another_key() -> None:
     assert checker.verdict(steps_max=8_000).keys["k"].steps > undecided.steps, "a larger budget is tried"
 
 
-def test_a_conclusion_before_an_incremental_cut_causes_no_false_alarm_after_it() -> None:
+def test_splitting_a_history_for_incremental_checking_causes_no_false_violation() -> None:
     """A false alarm of an earlier version: the read of nothing is over at the cut, and says nothing of the delete."""
 
     def event(process: int, type: str, f: str, value: object = None) -> Event:

@@ -52,11 +52,11 @@ def test_overlapping_leases_of_two_holders_are_a_violation(steps, validity):
 @pytest.mark.parametrize(
     ("span", "validity"), [((0, 9), "invalid"), ((0, 9.6), "valid"), ((11, inf), "valid"), ((12.1, inf), "invalid")]
 )
-def test_a_clock_fault_excuses_an_overlap_only_between_first_request_and_second_answer(span, validity):
+def test_overlapping_leases_are_tolerated_only_if_a_clock_fault_was_active_at_the_time(span, validity):
     assert judged([ANN, lease("bob", 2, 12, 15)], [span]) == validity
 
 
-def test_only_faults_of_the_monotonic_clock_count_and_only_until_they_are_healed():
+def test_a_clock_counts_as_wrong_only_while_a_monotonic_clock_fault_is_active():
     kinds = enumerate(("clock-jump", "clock-rate", "hasty-leader", "wall-jump", "pause"))
     faults = [Fault(number=at, kind=kind, start_s=at, duration_s=1, targets=(), parameters={}) for at, kind in kinds]
     phases = enumerate(((Phase.HEAL, None), (Phase.INJECT, False), (Phase.INJECT, None)))
@@ -73,12 +73,12 @@ def test_only_faults_of_the_monotonic_clock_count_and_only_until_they_are_healed
         pytest.param([lease("bob", 1, 11, 14, "other")], "valid", id="of another lock"),
     ],
 )
-def test_a_clock_fault_does_not_excuse_a_repeated_fencing_token(later, validity):
+def test_a_repeated_fencing_token_is_a_violation_even_during_a_clock_fault(later, validity):
     assert judged([ANN, *later], [(0, inf)]) == validity
 
 
 @pytest.mark.parametrize(("token", "answered_s"), [(2, 12), (1, 14)], ids=["overlap", "same token"])
-def test_violation_lists_both_grants_on_the_runs_clock(token, answered_s):
+def test_a_lease_violation_lists_both_grants_with_times_relative_to_the_run_start(token, answered_s):
     leases = Leases()
     leases.clock = lambda: answered_s - 9
     leases.grant(ANN)

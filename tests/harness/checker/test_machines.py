@@ -108,7 +108,7 @@ def test_verdicts_agree_with_a_brute_force(case, seeds):
     assert min(verdicts[True], verdicts[False]) > len(seeds) / 20
 
 
-def test_a_long_queue_with_many_clients_is_decided():
+def test_a_long_valid_queue_history_with_many_clients_is_judged_valid():
     numbers = count()
 
     def draw(rng):
@@ -163,7 +163,7 @@ def test_a_bug_in_a_user_defined_model_raises_a_history_error(step, complaint):
 
 
 @pytest.mark.parametrize(("by_key", "validity"), [(True, Validity.INVALID), (False, Validity.VALID)])
-def test_a_user_defined_model_may_span_all_keys(by_key, validity):
+def test_a_user_defined_model_can_choose_between_per_key_state_and_one_shared_state(by_key, validity):
     model = model_of(type("Mine", (OwnQueue,), {"by_key": by_key})())
     events = in_turn((0, "enqueue", 1, None, "a"), (0, "dequeue", None, 1, "b"))
     assert judge(events, Meaning(model), STEPS)[1].validity is validity

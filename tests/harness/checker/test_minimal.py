@@ -28,7 +28,7 @@ def with_stale_read(count: int, stale_at: int, values: int) -> list[Operation]:
     return operations
 
 
-def test_the_index_finds_the_same_spans_as_a_scan() -> None:
+def test_the_interval_index_finds_the_same_overlaps_as_a_linear_scan() -> None:
     for seed in range(200):
         rng = random.Random(seed)
         starts = rng.sample(range(100), rng.randrange(20))
@@ -40,7 +40,7 @@ def test_the_index_finds_the_same_spans_as_a_scan() -> None:
 
 
 @pytest.mark.parametrize("values", [5, 10**6], ids=["few values", "unique values"])
-def test_a_late_stale_read_is_explained_from_the_dependencies_of_few_actions(values: int, monkeypatch) -> None:
+def test_explaining_a_stale_read_in_a_long_history_examines_only_a_few_operations(values: int, monkeypatch) -> None:
     asked = []
     find = RegisterDependencies.of
     monkeypatch.setattr(RegisterDependencies, "of", lambda self, index: asked.append(index) or find(self, index))
@@ -49,14 +49,14 @@ def test_a_late_stale_read_is_explained_from_the_dependencies_of_few_actions(val
     assert 0 < len(asked) < 20
 
 
-def test_a_violation_beyond_the_step_limit_of_short_histories_is_located(monkeypatch) -> None:
+def test_the_time_of_a_violation_is_found_even_if_the_search_exceeds_its_step_limit(monkeypatch) -> None:
     monkeypatch.setattr(explanation, "STEPS_MAX", 50)
     operations = with_stale_read(600, 301, values=5)
     assert explain(REGISTER, "k", operations).time_s == operations[301].return_s
 
 
 @pytest.mark.parametrize("broken_at", [0, 1, 20, 38, 39])
-def test_shortest_prefix_is_the_same_for_any_guess_and_a_right_guess_takes_two_checks(broken_at: int) -> None:
+def test_the_shortest_invalid_prefix_is_found_from_any_initial_guess(broken_at: int) -> None:
     operations = with_stale_read(40, -1, values=5)
     broken = operations[broken_at]
     checks = []

@@ -26,14 +26,16 @@ def after(*writes: dict[str, str | None]) -> dict[str, str]:
         (dict.fromkeys(batch_of(1, [A]), "x"), "the value 'x', which no batch wrote"),
     ],
 )
-def test_a_folder_in_a_mirror_snapshot_is_torn_unless_it_shows_one_whole_batch(
+def test_a_mirrored_folder_is_reported_as_inconsistent_unless_it_shows_one_whole_batch(
     writes: dict[str, str | None], found: str
 ) -> None:
     assert torn(after(batch_of(1, FOLDERS), writes), [A]) == found
 
 
 @pytest.mark.parametrize(("is_sharded", "validity"), [(True, Validity.VALID), (False, Validity.INVALID)])
-def test_two_hash_tags_may_show_different_batches_only_with_sharding(is_sharded: bool, validity: Validity) -> None:
+def test_folders_showing_different_batches_are_valid_only_in_a_sharded_cluster(
+    is_sharded: bool, validity: Validity
+) -> None:
     snapshots = Snapshots(is_sharded=is_sharded)
     snapshots.judge("mirror 1", after(batch_of(1, [A]), batch_of(2, [B])), 1.0)
     snapshots.judge("mirror 1", after(batch_of(2, FOLDERS)), 2.0)

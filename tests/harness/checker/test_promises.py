@@ -72,7 +72,7 @@ def test_the_verdict_for_each_consistency_level_agrees_with_its_definition(kind,
     assert len(outcomes) >= 4
 
 
-def test_the_solver_agrees_with_the_search_on_longer_histories_of_a_store():
+def test_the_solver_and_the_linearizability_search_agree_on_simulated_store_histories():
     refuted = 0
     for seed in range(60):
         events = simulated(random.Random(seed), store_specification.run, {}, store_specification.draw, 14, faulty=0.1)
@@ -132,7 +132,7 @@ def test_reading_empty_lists_is_valid_if_every_append_failed():
     assert assessed(transactions("0! ax1; 1 lx ry-")).standing.validity is Validity.VALID
 
 
-def test_the_shorter_of_two_cycles_is_shown():
+def test_an_anomaly_report_shows_the_shorter_of_two_dependency_cycles():
     long, short = "0 ra- wb1; 1 rb- wc1; 2 rc- wa1", "3 rx- wy1; 4 ry- wx1"
     for text in (f"{long}; {short}", f"{short}; {long}", f"{short}; 5 wp1; {long}"):
         assert len(assessed(transactions(text), "serializable").standing.anomaly.cycle) == 2
@@ -156,7 +156,7 @@ def snapshots(seed, size, keys=20):
 
 
 @pytest.mark.slow
-def test_a_long_snapshot_isolation_history_is_found_not_serializable_by_write_skew():
+def test_write_skew_is_found_in_a_long_history_that_satisfies_snapshot_isolation():
     found = assessed(snapshots(1, 1000), "serializable")
     assert found.standing.anomaly.name == "G2-item (write skew)"
     assert found.standings["snapshot-isolation"].validity is Validity.VALID

@@ -52,7 +52,7 @@ def workload(seed, size, **how):
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.slow
-def test_the_workload_is_decided_with_many_clients_and_unknown_outcomes(seed):
+def test_a_store_history_with_many_clients_and_unknown_outcomes_gets_a_definite_verdict(seed):
     events = workload(seed, 200, clients=8, unknown=0.15)
     branches = Counter(event.value.get("succeeded") for event in events if isinstance(event.value, dict))
     assert min(branches[True], branches[False]) > 15
@@ -61,7 +61,7 @@ def test_the_workload_is_decided_with_many_clients_and_unknown_outcomes(seed):
     assert len(told.operations) <= 7
 
 
-def test_no_prefix_of_a_valid_history_raises_an_alarm():
+def test_every_prefix_of_a_valid_history_is_judged_valid():
     checker = Checker("store")
     for event in workload(1, 40):
         checker.feed(event)

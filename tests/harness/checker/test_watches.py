@@ -69,7 +69,7 @@ def test_a_write_of_unknown_outcome_seen_by_one_watcher_must_reach_the_others() 
     assert check.sentence == "w1 missed k at revision 4, of which w2 heard"
 
 
-def test_a_watcher_that_the_server_ended_is_judged_by_the_events_it_received() -> None:
+def test_a_watcher_disconnected_by_the_server_is_judged_only_on_the_events_it_received() -> None:
     away = watcher("w2", HEARD[:1], "it was sent away (COMPACTED)")
     check = judge([watcher("w1", HEARD), away], DONE)
     assert (check.validity, check.sentence) == (Validity.UNKNOWN, "w2: it was sent away (COMPACTED)")
@@ -99,7 +99,7 @@ REFUSED = [write(second, FAIL) for second in range(6, 35)]
         ),
     ],
 )
-def test_a_watchers_delay_counts_only_the_seconds_in_which_the_cluster_made_progress(
+def test_a_watcher_counts_as_lagging_only_while_the_cluster_is_serving_writes(
     operations: list[Operation], back_s: float, is_sharded: bool, is_behind: bool
 ) -> None:
     """From 5 s until ``back_s`` it hears nothing, and then everything."""

@@ -53,7 +53,7 @@ def valid(tmp_path: Path) -> Path:
     return tmp_path / "valid"
 
 
-def test_a_violation_is_explained(stale: Path) -> None:
+def test_the_check_command_prints_the_operations_that_prove_a_violation(stale: Path) -> None:
     result = run(stale)
     assert result.exit_code == 1
     assert result.output.splitlines() == [
@@ -278,7 +278,7 @@ def test_control_characters_in_a_key_are_escaped_so_it_cannot_forge_a_verdict(tm
     assert "k\\x1b[2K\\rlinearizable\\n\\u202eelbaziraenil" in output
 
 
-def test_an_unwritable_page_gives_an_error_exit_code_unless_there_is_a_violation(
+def test_failing_to_write_the_html_report_exits_with_an_error_unless_a_violation_was_found(
     valid: Path, stale: Path, tmp_path: Path
 ) -> None:
     (tmp_path / "file").write_text("")
@@ -324,7 +324,7 @@ EMPTY = {
 
 
 @pytest.mark.parametrize("content", EMPTY.values(), ids=EMPTY.keys())
-def test_an_empty_history_is_unknown_under_every_promise_and_model(tmp_path: Path, content: str) -> None:
+def test_an_empty_history_is_judged_unknown_for_every_consistency_level_and_model(tmp_path: Path, content: str) -> None:
     (tmp_path / "empty").write_text(content)
     for options in ((), *(("--promise", name) for name in PROMISES), *(("--model", name) for name in MODELS)):
         result = run(tmp_path / "empty", "-o", "json", "--page", tmp_path / "page.html", *options)

@@ -88,7 +88,7 @@ def test_wrong_options_are_refused(run, options):
     assert options.split()[0] in run(STALE, options).stderr
 
 
-def test_a_violation_report_lists_the_weaker_promises_that_still_hold(run):
+def test_a_violation_report_lists_the_weaker_consistency_levels_that_still_hold(run):
     result = run(STALE, "--promise linearizable -o json --picture cycle.svg --page page.html")
     document = json.loads(result.output)
     assert (result.exit_code, [each["edge"] for each in document["cycle"]]) == (1, ["realtime", "rw"])

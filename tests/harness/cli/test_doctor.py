@@ -7,7 +7,7 @@ from dkv_harness.faults.catalog import KINDS, chosen
 from dkv_harness.faults.kinds.partitions import Partition
 
 
-def test_a_fault_that_needs_more_than_two_nodes_is_not_tried_on_two() -> None:
+def test_every_link_cut_that_the_doctor_injects_directly_is_a_simple_partition() -> None:
     assert all(isinstance(KINDS[name], Partition) for name in CUTS if name not in PARTS)
 
 
@@ -24,7 +24,7 @@ TRIED = {
 }
 
 
-def test_faults_that_the_doctor_infers_consist_only_of_faults_that_it_tries() -> None:
+def test_the_doctor_injects_every_component_of_each_composite_fault() -> None:
     assert {part for parts in PARTS.values() for part in parts} <= TRIED - set(PARTS)
 
 

@@ -18,7 +18,7 @@ def told_of(harness: Harness, name: str) -> str:
     return next(line for line in reversed(lines) if "told of" in line).partition("told of ")[2].partition(",")[0]
 
 
-def test_only_the_first_start_of_n1_is_without_join(harness: Harness) -> None:
+def test_every_node_start_gets_the_join_flag_except_the_very_first_start_of_n1(harness: Harness) -> None:
     harness.up("3")
     assert told_of(harness, "n1") == "nobody"
     assert told_of(harness, "n2") != "nobody"

@@ -23,7 +23,7 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.real_starts
-def test_up_after_down_resumes_the_cluster_from_its_data(harness: Harness) -> None:
+def test_the_up_command_resumes_a_stopped_cluster_from_its_data(harness: Harness) -> None:
     begun = harness.up("3").last
     assert (begun["health"], begun["can_lose"], begun["resumed"]) == ("healthy", 1, False)
     assert begun["first_write_s"] > 0
@@ -174,7 +174,9 @@ def test_logs_follow_prints_new_lines_until_interrupted(harness: Harness) -> Non
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
 @pytest.mark.real_starts
-def test_a_signal_to_a_foreground_up_stops_all_processes_cleanly(harness: Harness, number: int) -> None:
+def test_a_signal_to_the_up_command_in_the_foreground_stops_all_processes_cleanly(
+    harness: Harness, number: int
+) -> None:
     up = foreground(harness)
     until_serving(harness, up)
     up.send_signal(number)
@@ -185,7 +187,7 @@ def test_a_signal_to_a_foreground_up_stops_all_processes_cleanly(harness: Harnes
 
 
 @pytest.mark.real_starts
-def test_killing_a_foreground_up_leaves_no_orphan_process(harness: Harness) -> None:
+def test_killing_the_up_command_in_the_foreground_leaves_no_orphan_process(harness: Harness) -> None:
     up = foreground(harness)
     until_serving(harness, up)
     harness.run("restart", "n2")  # started by another command: its parent is the supervisor all the same
@@ -197,7 +199,7 @@ def test_killing_a_foreground_up_leaves_no_orphan_process(harness: Harness) -> N
 
 
 @pytest.mark.real_starts
-def test_no_orphan_when_the_supervisor_is_killed(harness: Harness) -> None:
+def test_killing_the_supervisor_leaves_no_orphan_process(harness: Harness) -> None:
     harness.up("2")
     supervisor = next(
         process for process in harness.processes() if "dkv_harness.cluster.supervision.supervisor" in process.cmdline()
@@ -208,7 +210,7 @@ def test_no_orphan_when_the_supervisor_is_killed(harness: Harness) -> None:
 
 
 @pytest.mark.real_starts
-def test_a_foreground_up_reports_the_actions_of_other_commands(harness: Harness) -> None:
+def test_the_up_command_in_the_foreground_prints_the_actions_of_other_commands(harness: Harness) -> None:
     up = foreground(harness)
     until_serving(harness, up)
     harness.run("kill", "n2")
@@ -224,7 +226,7 @@ def test_a_foreground_up_reports_the_actions_of_other_commands(harness: Harness)
 
 
 @pytest.mark.real_starts
-def test_nodes_get_this_machines_host_names_and_none_of_the_users_dkv_variables(harness: Harness) -> None:
+def test_nodes_do_not_inherit_the_users_dkv_environment_variables(harness: Harness) -> None:
     harness.environ = {"DKV_REST": "127.0.0.1:1", "DKV_CONFIG": "theirs.toml", "DKV_ALLOWED_HOSTS": "x", "OURS": "1"}
     harness.up("1")
     harness.run("add")
@@ -245,7 +247,7 @@ def test_nodes_get_this_machines_host_names_and_none_of_the_users_dkv_variables(
         ("", "localhost"),
     ],
 )
-def test_machine_names_derives_the_allowed_host_names_from_the_host_name(host_name: str, names: str) -> None:
+def test_the_allowed_host_names_are_derived_from_the_machines_host_name(host_name: str, names: str) -> None:
     assert ",".join(machine_names(host_name)) == names
 
 

@@ -119,7 +119,9 @@ def test_chaos_with_an_unknown_node_setting_exits_with_64_and_names_it(harness: 
     assert "lunch" in done.err
 
 
-def test_an_internal_testbed_error_is_reported_as_no_verdict_on_the_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_internal_harness_error_is_reported_as_such_rather_than_as_a_test_result(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     def broken(**_: object) -> int:
         raise ValueError("no number")
 
@@ -129,7 +131,7 @@ def test_an_internal_testbed_error_is_reported_as_no_verdict_on_the_nodes(monkey
     assert "no verdict on the nodes" in done.output
 
 
-def test_a_missing_history_file_exits_as_unknown_not_as_wrong_usage(tmp_path: Path) -> None:
+def test_a_missing_history_file_gives_the_exit_code_for_unknown_rather_than_for_wrong_usage(tmp_path: Path) -> None:
     assert CliRunner().invoke(verbs, ["check", str(tmp_path / "absent.jsonl")]).exit_code == UNKNOWN
 
 

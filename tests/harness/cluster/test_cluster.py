@@ -87,13 +87,15 @@ def test_commands_that_need_the_leader_are_refused_when_there_is_none(asked: lis
     assert survey is ELECTING or cluster.told == [], "it waited, though nobody can lead"
 
 
-def test_start_does_not_wait_for_a_node_while_no_majority_is_running(asked: list[Any]) -> None:
+def test_the_start_command_reports_a_missing_majority_instead_of_waiting_for_the_node(asked: list[Any]) -> None:
     with pytest.raises(Undecided, match="until a majority of the voters is running"):
         Scripted(LOST).start_named(["n2"])
     assert asked == [["n2"]]
 
 
-def test_start_reports_a_nodes_exit_even_if_the_majority_is_lost_with_it(tmp_path: Path, asked: list[Any]) -> None:
+def test_the_start_command_reports_a_nodes_exit_rather_than_the_resulting_loss_of_majority(
+    tmp_path: Path, asked: list[Any]
+) -> None:
     cluster = Scripted(Survey((*LOST.members[:2], member(3, None, state=State.DEAD, pid=None, exit_code=3))))
     cluster.run_dir = RunDir(tmp_path)
     with pytest.raises(NodeDied, match="n3 ended with exit code 3"):

@@ -26,7 +26,7 @@ def flags_of(**options):
     return set(zip(words[::2], words[1::2], strict=True))
 
 
-def test_production_has_the_settings_of_the_kubernetes_example():
+def test_the_production_option_uses_the_same_settings_as_the_kubernetes_example():
     resources = yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())
     (pods,) = [each for each in resources if each["kind"] == "StatefulSet"]
     (container,) = pods["spec"]["template"]["spec"]["containers"]
@@ -41,7 +41,7 @@ def test_production_has_the_settings_of_the_kubernetes_example():
     assert dict(flags_of(production=True) - flags_of()) == expected
 
 
-def test_each_node_gets_half_of_the_round_trip():
+def test_each_node_gets_a_link_delay_of_half_the_configured_round_trip_time():
     added = flags_of(round_trip_s=0.001, flush_s=0.002) - flags_of()
     assert added == {("--link-delay", "0.0005"), ("--flush-delay", "0.002")}
     assert flags_of(round_trip_s=0, flush_s=0) == flags_of()
@@ -80,6 +80,6 @@ def test_an_impossible_cpu_flag_is_refused(text):
 
 
 @pytest.mark.parametrize("share", [-1, 15, math.nan, "0.15", True])
-def test_an_impossible_cpu_keyword_is_refused(share):
+def test_an_invalid_cpu_share_in_the_cluster_spec_is_refused(share):
     with pytest.raises(UsageError, match="cpu takes a share of a core"):
         ClusterSpec(cpu=share)

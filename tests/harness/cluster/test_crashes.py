@@ -17,7 +17,7 @@ def ended(node: str, **fields: Any) -> str:
     return json.dumps(event)
 
 
-def test_process_incarnations_are_parsed_from_the_supervisors_log() -> None:
+def test_each_ended_node_process_is_parsed_from_the_supervisors_log() -> None:
     log = "\n".join(
         [
             json.dumps({"event": "started", "node": "n1"}),
@@ -29,7 +29,7 @@ def test_process_incarnations_are_parsed_from_the_supervisors_log() -> None:
     assert crashes.lives(log) == [Life("n1", 0, 10, -9, "kill"), Life("n2", 0, 10, 0, "start")]
 
 
-def test_a_running_nodes_log_range_starts_where_its_previous_incarnation_ended() -> None:
+def test_the_log_of_a_restarted_node_is_read_from_where_its_previous_process_ended() -> None:
     over = [Life("n1", 0, 10, -9, "kill"), Life("n1", 10, 30, 0, "stop")]
     assert crashes.with_the_living(over, ["n1", "n2"])[2:] == [Life("n1", 30), Life("n2", 0)]
 
@@ -80,7 +80,7 @@ def test_an_unrequested_exit_with_code_0_is_a_crash_unless_the_log_gives_a_reaso
 
 
 @pytest.mark.parametrize("armed", [Armed("n2", 5, "points"), Armed("n1", 11, "points")])
-def test_a_fault_of_another_node_or_incarnation_does_not_excuse_a_crash(armed: Armed) -> None:
+def test_an_exit_counts_as_a_crash_if_the_fault_was_aimed_at_another_node_or_process(armed: Armed) -> None:
     life = Life("n1", 0, 10, -9, "start")
     assert list(crashes.sentences(life, b"", [armed], crashes.dkv_sign)) == ["n1 ended by signal 9 by itself"]
 
@@ -94,14 +94,14 @@ def test_a_fault_of_another_node_or_incarnation_does_not_excuse_a_crash(armed: A
         (b"dkv: log.db is damaged", 2, "full", True),
     ],
 )
-def test_a_node_may_refuse_to_start_on_a_disk_that_was_filled(
+def test_refusing_to_start_on_a_deliberately_filled_disk_does_not_count_as_a_crash(
     log: bytes, exit_code: int, by: str, is_crash: bool
 ) -> None:
     life = Life("n1", 0, len(log), exit_code)
     assert any(crashes.sentences(life, log, [Armed("n1", 0, by)], crashes.dkv_sign)) == is_crash
 
 
-def test_an_error_line_is_attributed_to_the_incarnation_that_logged_it() -> None:
+def test_an_error_line_is_attributed_to_the_node_process_that_logged_it() -> None:
     first, second = b'{"event": "ready"}\n', b"dkv: this node is broken and stops: term\n"
     lives = [Life("n1", 0, len(first), -9, "kill"), Life("n1", len(first), None)]
     told = [list(crashes.sentences(life, first + second, [], crashes.dkv_sign)) for life in lives]
@@ -115,7 +115,9 @@ def test_an_error_line_is_attributed_to_the_incarnation_that_logged_it() -> None
         (TRACEBACK, ["n1 logged: AssertionError: two leaders in term 3"]),
     ],
 )
-def test_a_disk_fault_excuses_fatal_errors_except_failed_assertions(log: str, expected: list[str]) -> None:
+def test_fatal_errors_during_a_disk_fault_count_as_crashes_only_if_an_assertion_failed(
+    log: str, expected: list[str]
+) -> None:
     life = Life("n1", 0, len(log), 70, "start")
     assert list(crashes.sentences(life, log.encode(), [Armed("n1", 0, "disk")], crashes.dkv_sign)) == expected
 
@@ -137,7 +139,7 @@ def test_a_disk_fault_excuses_fatal_errors_except_failed_assertions(log: str, ex
         ("[1]", None),
     ],
 )
-def test_dkv_sign_recognises_dkv_log_lines_that_indicate_a_crash(line: str, expected: str | None) -> None:
+def test_dkv_log_lines_that_indicate_a_crash_are_recognised(line: str, expected: str | None) -> None:
     assert crashes.dkv_sign(line) == expected
 
 
@@ -153,18 +155,18 @@ def test_dkv_sign_recognises_dkv_log_lines_that_indicate_a_crash(line: str, expe
         ("goroutine 1 [running]:", None),
     ],
 )
-def test_etcd_sign_recognises_etcd_log_lines_that_indicate_a_crash(line: str, expected: str | None) -> None:
+def test_etcd_log_lines_that_indicate_a_crash_are_recognised(line: str, expected: str | None) -> None:
     assert crashes.etcd_sign(line) == expected
 
 
 @pytest.mark.parametrize(("start", "is_excused"), [(0, False), (10, True), (20, True)])
-def test_a_leave_does_not_excuse_an_earlier_exit(start: int, is_excused: bool) -> None:
+def test_an_exit_before_the_node_was_asked_to_leave_counts_as_a_crash(start: int, is_excused: bool) -> None:
     life, armed = Life("n1", start, start + 10, 0), [Armed("n1", 15, crashes.LEAVING)]
     found = list(crashes.sentences(life, b"", armed, crashes.dkv_sign))
     assert found == ([] if is_excused else ["n1 ended with exit code 0 by itself"])
 
 
-def test_a_disk_fault_does_not_excuse_an_internal_error_on_a_connection() -> None:
+def test_an_internal_error_on_a_connection_is_reported_even_during_a_disk_fault() -> None:
     log = json.dumps({"event": "internal error", "connection_errors": 1, "traceback": "KeyError: 1"}).encode()
     found = crashes.sentences(Life("n1", 0), log, [Armed("n1", 0, "disk")], crashes.dkv_sign)
     assert [*found] == ["n1 logged: internal error: KeyError: 1"]

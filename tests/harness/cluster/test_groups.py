@@ -39,7 +39,7 @@ def test_the_least_healthy_group_determines_the_clusters_health(dead: tuple[str,
     assert serves(survey(dead)) is not said.startswith("NO")
 
 
-def test_a_group_being_founded_leaves_the_cluster_serving_but_not_settled() -> None:
+def test_a_cluster_that_is_creating_a_new_group_counts_as_serving_but_not_as_settled() -> None:
     growing = survey(table=replace(TABLE, groups=(*TABLE.groups, Group(5, replicas=("n1",)))))
     assert (serves(growing), growing.can_lose, is_settled(growing)) == (True, 1, False)
     assert (is_settled(survey(), 4), is_settled(survey(), 5)) == (True, False)
@@ -106,7 +106,7 @@ def test_invalid_group_or_zone_options_are_refused(groups: str, zones: str | Non
         layout.parse(groups, None, zones)
 
 
-def test_a_layout_survives_a_restart_and_its_group_count_can_only_grow() -> None:
+def test_the_group_count_of_a_saved_cluster_layout_can_grow_but_not_shrink() -> None:
     made = dataclasses.replace(roster.new_roster(3, 0, ("dkv",)), layout=layout.parse("6", 3, "a,b"))
     kept = roster.decode(roster.encode(made)).layout.changed_by(UNSAID)
     assert kept.flags("n3") == ["--groups", "6", "--replicas", "3", "--zone", "a"]
@@ -115,5 +115,5 @@ def test_a_layout_survives_a_restart_and_its_group_count_can_only_grow() -> None
         kept.changed_by(Layout(2))
 
 
-def test_a_single_group_layout_uses_a_variable_instead_of_flags_older_nodes_lack() -> None:
+def test_a_single_group_cluster_is_configured_by_an_environment_variable_rather_than_by_flags() -> None:
     assert (ONE_GROUP.flags("n1"), ONE_GROUP.environment) == ([], {"DKV_GROUPS": "1"})

@@ -92,7 +92,7 @@ def test_a_node_name_takes_precedence_over_a_role_of_the_same_name() -> None:
         ("", False),
     ],
 )
-def test_asks_who_leads_identifies_the_selectors_that_depend_on_the_leader(selector: str, asks: bool) -> None:
+def test_selectors_that_need_to_know_the_leader_are_identified(selector: str, asks: bool) -> None:
     assert asks_who_leads(selector, FIVE) == asks
 
 
@@ -148,7 +148,7 @@ def test_roles_selected_together_get_disjoint_nodes(selectors: str, members: int
         assert len({name for side in sides for name in side}) == sum(sizes)
 
 
-def test_all_selects_every_node_even_when_combined_with_other_selectors() -> None:
+def test_the_all_selector_picks_every_node_even_when_combined_with_other_selectors() -> None:
     assert select_together(["all", "leader"], FIVE, "n1", random.Random(0)) == [FIVE, ["n1"]]
     assert select("all,follower", FIVE, "n1", random.Random(0)) == FIVE
 
@@ -157,5 +157,5 @@ def test_all_selects_every_node_even_when_combined_with_other_selectors() -> Non
     ("selector", "leader", "order"),
     [("all", "n1", "n2 n3 n1"), ("all", "n2", "n1 n3 n2"), ("all", None, "n1 n2 n3"), ("n1,n2,n3", "n1", "n1 n2 n3")],
 )
-def test_a_roll_of_all_nodes_restarts_the_leader_last(selector, leader, order):
+def test_a_rolling_restart_of_all_nodes_restarts_the_leader_last(selector, leader, order):
     assert rolling_order(selector, ["n1", "n2", "n3"], leader) == order.split()

@@ -42,7 +42,7 @@ BROKEN = Reply(500, {"error": "odd", "code": "INTERNAL", "retryable": False})
         ([("a", Reply(502, None)), ("a", Reply(502, None)), ("a", None)], False),
     ],
 )
-def test_only_a_persistent_refusal_ends_the_wait_for_the_first_write(
+def test_startup_fails_only_if_the_cluster_keeps_refusing_the_first_write(
     answers: list[tuple[str, Reply | None]], ends: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(startup, "REFUSED_S", 0.0)

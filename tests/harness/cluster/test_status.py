@@ -21,7 +21,7 @@ FIRST_RELEASE = {
 }
 
 
-def test_the_status_of_a_first_release_node_without_a_leader_is_decoded() -> None:
+def test_the_status_format_of_the_first_dkv_release_is_still_decoded() -> None:
     status = status_of(Reply(200, FIRST_RELEASE), pid=7)
     assert status is not None
     assert (status.role, status.voters, status.feature_level, status.clock_s) == ("candidate", ("n1", "n2"), 1, None)

@@ -39,7 +39,7 @@ def test_a_new_sharded_cluster_is_steady_as_soon_as_it_has_settled() -> None:
     assert Steadiness(is_resumed=False).is_reached(sharded.survey(), 0.0)
 
 
-def test_a_resumed_sharded_cluster_must_stay_settled_until_the_balancer_has_polled() -> None:
+def test_a_restarted_sharded_cluster_is_ready_only_after_staying_balanced_for_a_while() -> None:
     settled = sharded.survey()
     rebalancing = sharded.survey(table=msgspec.structs.replace(sharded.TABLE, settled=False))
     surveys = [(settled, 0.0), (rebalancing, 1.0), (settled, 2.0), (settled, 2.1), (settled, 2.0 + REBALANCING_S)]

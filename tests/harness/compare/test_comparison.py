@@ -75,7 +75,7 @@ def test_a_slowdown_of_all_systems_gives_a_warning_but_is_not_a_dkv_regression()
     assert any("Peers changed too, in 2 rows" in warning for warning in found.warnings)
 
 
-def test_dkv_regresses_if_only_the_other_systems_became_faster() -> None:
+def test_dkv_counts_as_regressed_if_the_other_systems_became_faster_and_dkv_did_not() -> None:
     found = against(scaled(1.5, lambda sample: not ours(sample)))
     assert found.exit_code == CompareExit.SLOWER
 
@@ -115,7 +115,7 @@ def test_runs_with_different_cpu_limiters_count_as_having_different_settings(
     assert ("CPU limiter cgroup → signals" in found.undecided) is not is_judged
 
 
-def test_two_systems_stalls_by_name_are_not_judged_and_are_marked_where_a_warning_affects_them() -> None:
+def test_stall_times_per_request_name_are_not_judged_between_two_different_systems() -> None:
     def run_of(system: str, *warnings: Caveat) -> Recording:
         event = EventResult("kill leader", stalls_ms={"flag": 30, "write": 20})
         result = Result(duration_s=5, all=Requests(), events=(event,), warnings=warnings)
@@ -133,7 +133,7 @@ def test_two_rounds_are_too_few_for_a_verdict() -> None:
     assert found.exit_code == 2
 
 
-def test_open_loops_are_judged_by_p99() -> None:
+def test_open_loop_results_are_judged_by_p99_latency() -> None:
     cell = synthetic.set_cell(loop=Loop.OPEN, offered_per_s=500)
 
     def taken(p99_ms: float) -> tuple[Sample, ...]:
@@ -270,7 +270,7 @@ def test_cluster_settings_count_as_different_only_if_both_runs_recorded_them(
     assert named in found.undecided
 
 
-def test_a_small_noisy_loss_beyond_the_tolerance_is_only_a_possible_regression() -> None:
+def test_a_small_slowdown_in_noisy_results_is_reported_as_only_a_possible_regression() -> None:
     after = rounds(*(round(0.98 * rate) for rate in NOISY))
     found = compare(run("a", rounds(*NOISY)), run("b", after), Random(1), Thresholds(0.01))
     assert found.undecided.startswith("possibly a regression")

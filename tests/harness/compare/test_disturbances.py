@@ -30,7 +30,7 @@ LOCUST_WAS_BUSY = Diagnosis(Limiter.LOAD_GENERATOR, "Locust used 95%")
         ({"diagnosis": LOCUST_WAS_BUSY, "limit": Limit(100, "", "")}, ""),
     ],
 )
-def test_only_other_programs_and_the_generator_disturb_a_test(fields, sentence):
+def test_a_load_test_counts_as_disturbed_only_by_cpu_competition_or_an_overloaded_generator(fields, sentence):
     assert disturbances.of_test(load_test(**fields).results[0]) == sentence
 
 
@@ -55,7 +55,7 @@ def test_only_other_programs_and_the_generator_disturb_a_test(fields, sentence):
         (load_test(**BROKEN), load_test(), 0, ""),
     ],
 )
-def test_a_disturbance_of_the_slower_run_excuses_its_times_and_nothing_else(a, b, code, reason):
+def test_a_slowdown_on_a_busy_machine_is_undecided_but_failed_requests_still_count(a, b, code, reason):
     found = compare(a, b, Random(0))
     assert found.exit_code == code, text(found)
     assert reason in found.undecided
@@ -78,7 +78,7 @@ def of_0_16(events):
     ],
     ids=["lengthened", "as long as before", "the command took longer", "both of 0.17"],
 )
-def test_a_row_is_left_unjudged_only_if_the_newer_version_lengthened_it(older, newer, code):
+def test_an_event_is_not_judged_if_the_newer_version_measured_it_over_a_longer_period(older, newer, code):
     found = compare(replace(load_test(), events=older), replace(load_test(), events=newer), Random(0))
     (stall,) = (row for row in found.rows if row.unit == "ms stall")
     assert (found.exit_code, stall.verdict) == (code, Change.SLOWER if code else Change.LENGTHENED)
@@ -87,14 +87,14 @@ def test_a_row_is_left_unjudged_only_if_the_newer_version_lengthened_it(older, n
 
 
 @pytest.mark.parametrize(("instances", "code"), [(0, 2), (2, 2), (200, 0)])
-def test_a_noisy_tail_is_undecided_unless_it_is_the_start_of_a_fleet(instances, code):
+def test_a_latency_spike_at_the_start_leaves_the_result_undecided_unless_many_clients_start(instances, code):
     load = LoadRecord(observed=Observed(instances=instances))
     a, b = (load_test(stretches_ms=[start_ms] + [10] * 9, load=load) for start_ms in (300, 500))
     assert compare(a, b, Random(0)).exit_code == code
 
 
 @pytest.mark.parametrize(("bursts", "verdict"), [(3, Change.FEW), (5, Change.SLOWER)])
-def test_a_name_is_judged_only_if_it_occurs_in_enough_stretches(bursts, verdict):
+def test_a_request_name_is_judged_only_if_it_occurs_in_enough_time_intervals(bursts, verdict):
     def with_deploys(micros):
         run = load_test(stretches_ms=[10] * 10)
         deploys = Requests(succeeded=100 * bursts, answers_us={micros: 100 * bursts})

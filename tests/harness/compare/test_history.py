@@ -62,29 +62,29 @@ def search(rate_per_s):
         (search, (1000, 1000, 1100, 900), 0),
     ],
 )
-def test_a_regression_exceeds_the_threshold_against_the_median_and_is_worse_than_all(make, values, code):
+def test_a_run_regresses_only_if_worse_than_all_baseline_runs_and_well_beyond_their_median(make, values, code):
     found = judged(*map(make, values))
     assert found.baseline == tuple(range(len(values) - 1)), trend.text(found)
     assert found.exit_code == code, trend.text(found)
 
 
-def test_a_tolerance_replaces_the_threshold_of_a_history():
+def test_an_explicit_tolerance_replaces_the_default_regression_threshold():
     assert judged(*map(load_test, (10, 11, 9, 14)), thresholds=Thresholds(0.1)).exit_code == 1
 
 
-def test_a_slowdown_stays_red_for_five_nights_and_ends_with_its_repair():
+def test_a_slowdown_is_reported_as_a_regression_in_every_run_until_it_is_fixed():
     nights = [*map(load_test, (10, 11, 9, 31, 30, 32, 29, 30, 10))]
     assert [judged(*nights[:count]).exit_code for count in range(3, 10)] == [0, 1, 1, 1, 1, 1, 0]
     assert judged(*nights[:8]).baseline == (0, 1, 2)
 
 
-def test_an_accepted_run_is_the_new_level():
+def test_an_accepted_slower_run_becomes_the_new_baseline():
     nights = [*map(load_test, (10, 11, 30, 31, 30, 90))]
     assert [judged(*nights[:count], accepted=4).exit_code for count in range(3, 7)] == [1, 0, 0, 1]
     assert judged(*nights, accepted=4).baseline == (3, 4)
 
 
-def test_accepting_a_run_does_not_excuse_its_broken_guarantee():
+def test_a_run_that_violated_a_guarantee_fails_even_if_it_is_accepted_as_the_baseline():
     assert judged(load_test(), load_test(**BROKEN), accepted=2).exit_code == 1
 
 
@@ -106,7 +106,7 @@ def with_load(run, **load):
         (None, Status.NO_RESULT),
     ],
 )
-def test_a_run_that_does_not_count_hides_no_later_regression(earlier, status):
+def test_a_failed_or_disturbed_run_is_excluded_from_the_baseline(earlier, status):
     found = judged(load_test(), earlier, load_test(16))
     assert (found.entries[1].status, found.baseline, found.exit_code) == (status, (0,), 1)
 
@@ -146,7 +146,7 @@ def test_a_last_test_that_failed_at_once_keeps_the_earlier_ones_in_the_trend():
     assert [entry.status for entry in found.entries] == [Status.FIRST, Status.FINE, Status.FAILED]
 
 
-def test_a_setting_that_an_older_version_did_not_record_is_no_difference():
+def test_a_run_stays_in_the_baseline_if_its_older_version_did_not_record_a_setting():
     assert judged(with_load(load_test()), load_test(), load_test()).baseline == (0, 1)
 
 
@@ -168,13 +168,13 @@ def test_the_last_line_gives_the_reason_for_the_exit_code(runs, code, reason):
     assert reason in trend.text(found).splitlines()[-1]
 
 
-def test_a_thinned_baseline_has_stretches_from_every_second_of_its_tests():
+def test_a_downsampled_baseline_keeps_samples_from_throughout_the_test_duration():
     run = pooling.thinned(pooling.joined([load_test(stretches_ms=range(1, 11))] * 20), 20)
     assert len(run.samples) == len(run.results) == 20
     assert len({sample.round for sample in run.samples}) >= 8
 
 
-def test_the_charts_mark_regressions_and_leave_out_other_settings():
+def test_the_trend_charts_mark_regressions_and_omit_runs_with_different_settings():
     found = judged(load_test(stall_s=0.1), load_test(users=1), load_test(stall_s=0.1), load_test(30, stall_s=1))
     throughput, latency, failures, stalls = trend.charts(found)
     assert [label for _, label in throughput.ticks] == [f"{number}: 01-05\n0.17.0" for number in (1, 3, 4)]
@@ -194,7 +194,7 @@ def kept(folder, *latencies_ms):
     return [keep(folder / f"night-{number:02}", load_test(ms)) for number, ms in enumerate(latencies_ms, 1)]
 
 
-def test_the_command_prints_a_row_for_each_run_and_reads_the_file_that_accepts_one(tmp_path):
+def test_the_compare_command_prints_a_row_for_each_run_and_marks_an_accepted_run(tmp_path):
     nights = kept(tmp_path, 10, 10, 30)
     (tmp_path / "empty").mkdir()
     done = compare(tmp_path / "empty", *nights, "-o", "json")
@@ -207,7 +207,7 @@ def test_the_command_prints_a_row_for_each_run_and_reads_the_file_that_accepts_o
 
 
 @pytest.mark.slow
-def test_the_page_has_the_charts_and_shows_names_as_text(tmp_path):
+def test_the_html_report_contains_the_charts_and_escapes_run_names(tmp_path):
     runs = [keep(tmp_path / name, load_test(stall_s=0.1)) for name in ("a", "<script>")]
     assert compare(*runs, "--out", tmp_path / "trend").exit_code == 0
     assert compare(*runs, tmp_path / "trend", "--out", tmp_path / "trend").exit_code == 0
@@ -227,7 +227,7 @@ def test_the_page_has_the_charts_and_shows_names_as_text(tmp_path):
         ("night-01 bench night-02", 3, "is a run of `bench`"),
     ],
 )
-def test_a_history_that_cannot_be_judged_is_refused(tmp_path, monkeypatch, words, code, refusal):
+def test_the_compare_command_refuses_a_list_of_runs_that_cannot_be_judged(tmp_path, monkeypatch, words, code, refusal):
     monkeypatch.chdir(tmp_path)
     kept(tmp_path, 10, 10)
     for path in map(Path, ("empty/other", "curve/curve.csv", "bench/samples.jsonl")):
@@ -259,7 +259,7 @@ def judge_as_the_workflow(folder):
     ],
     ids=["passed, and the oldest run left is no regression", "regression", "cannot tell"],
 )
-def test_the_workflow_warns_at_exit_code_2_and_deletes_runs_only_after_a_pass(tmp_path, last, code, warns, oldest):
+def test_the_ci_workflow_deletes_old_runs_only_after_a_passing_comparison(tmp_path, last, code, warns, oldest):
     kept(tmp_path / "history", 10, 10, 30, 10)
     for number in range(27):
         (tmp_path / f"history/refused-{number}").mkdir()

@@ -89,7 +89,7 @@ def limit(value: float, note: str = "") -> tuple[Figure, ...]:
         ((), {}, 0),
     ],
 )
-def test_the_throughput_limit_found_by_a_load_test_affects_the_exit_code(
+def test_a_drop_in_the_measured_maximum_throughput_counts_as_a_regression(
     after: tuple[Figure, ...], manifest: dict[str, Any], code: int
 ) -> None:
     a, b = run(*[QUIET] * 3, figures=limit(1_000)), run(*[QUIET] * 3, figures=after, **manifest)
@@ -97,7 +97,7 @@ def test_the_throughput_limit_found_by_a_load_test_affects_the_exit_code(
 
 
 @pytest.mark.parametrize(("kills", "code"), [(0, 0), (2, 2), (3, 0)])
-def test_a_failover_present_in_both_runs_needs_enough_samples_to_pass(kills: int, code: int) -> None:
+def test_the_comparison_is_undecided_if_a_run_has_too_few_failover_samples(kills: int, code: int) -> None:
     figures = tuple(Figure(system="dkv", name="failover", round=number, value=1, unit="s") for number in range(3))
     found = compare(run(*[QUIET] * 3, figures=figures), run(*[QUIET] * 3, figures=figures[:kills]), Random(1))
     assert found.exit_code == code
@@ -141,7 +141,9 @@ def killed(
     ],
 )
 @pytest.mark.slow
-def test_each_event_of_a_load_test_is_judged(after: Recording, worse: list[str], code: int) -> None:
+def test_stalls_failures_and_recovery_time_after_an_injected_fault_are_checked_for_regressions(
+    after: Recording, worse: list[str], code: int
+) -> None:
     found = compare(killed([5], 0.04), after, Random(1))
     assert ([row.unit for row in found.rows if row.is_regression], found.exit_code) == (worse, code), text(found)
 

@@ -37,7 +37,7 @@ def test_a_violation_names_the_adapter_settings_that_could_explain_it(
 
 
 @pytest.mark.parametrize(("ends", "never"), [((), False), (("fail",), True), (("fail", "ok"), False)])
-def test_cas_never_created_detects_that_no_cas_on_a_missing_key_succeeded(ends: tuple[str, ...], never: bool) -> None:
+def test_a_history_in_which_no_cas_on_a_missing_key_succeeded_is_detected(ends: tuple[str, ...], never: bool) -> None:
     events = [Event(process=1, type=EventType(end), f="cas", key="k", value=[None, "v"], time_s=0.0) for end in ends]
     other = Event(process=1, type=EventType.OK, f="cas", key="k", value=["u", "v"], time_s=0.0)
     assert cas_never_created([*events, other]) is never

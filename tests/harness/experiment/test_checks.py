@@ -47,7 +47,9 @@ APPENDS = [
     ],
 )
 @pytest.mark.parametrize("f", ["append", "add"])
-def test_presence_requires_each_acknowledged_element_exactly_once(seen: list[str], word: str, f: str) -> None:
+def test_each_acknowledged_element_must_appear_exactly_once_in_the_final_read(
+    seen: list[str], word: str, f: str
+) -> None:
     events = [Event(process=e.process, type=e.type, f=f, key=e.key, value=e.value) for e in APPENDS]
     check = presence(events, [final(seen)], "append")
     assert word in check.sentence
@@ -66,7 +68,7 @@ def test_a_counters_final_value_must_account_for_all_acknowledged_increments(see
     assert (presence(events, [final(seen)], "counter").validity is Validity.VALID) is valid
 
 
-def test_presence_is_unknown_without_final_reads() -> None:
+def test_the_check_for_lost_elements_is_unknown_without_final_reads() -> None:
     assert presence(APPENDS, [], "append").validity is Validity.UNKNOWN
     assert presence([], [], "register").validity is Validity.VALID
 
@@ -90,7 +92,7 @@ FAULTS = [Fault(number=number, kind="kill", start_s=float(number), duration_s=1.
         ([], 0.5, True, "0 of 0"),
     ],
 )
-def test_the_fired_assumption_holds_only_if_every_due_fault_has_fired(
+def test_a_scheduled_fault_that_did_not_fire_is_reported_as_a_failed_assumption(
     records: list[FaultRecord], until_s: float, held: bool, word: str
 ) -> None:
     assumption = assumptions.fired(assumptions.due(FAULTS, records, until_s))
@@ -210,7 +212,7 @@ def test_the_progress_check_requires_a_write_and_all_final_reads_after_healing(
     assert found.validity is (Validity.INVALID if word else Validity.VALID)
 
 
-def test_a_crash_is_invalid_and_a_run_without_acknowledgements_is_unknown() -> None:
+def test_the_verdict_is_invalid_after_a_crash_and_unknown_if_nothing_was_acknowledged() -> None:
     assert checks.crashes([]).validity is Validity.VALID
     assert checks.crashes(["n1 logged: AssertionError"]).validity is Validity.INVALID
     assert checks.acknowledged(0).validity is Validity.UNKNOWN
@@ -218,7 +220,7 @@ def test_a_crash_is_invalid_and_a_run_without_acknowledgements_is_unknown() -> N
 
 
 @pytest.mark.parametrize(("due", "fired", "validity"), [(0, 0, "valid"), (4, 2, "valid"), (4, 1, "unknown")])
-def test_a_run_whose_due_faults_did_not_fire_is_unknown(due: int, fired: int, validity: str) -> None:
+def test_the_verdict_is_unknown_if_the_scheduled_faults_did_not_fire(due: int, fired: int, validity: str) -> None:
     assert checks.harmed(due, fired).validity == validity
 
 

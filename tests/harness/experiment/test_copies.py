@@ -56,7 +56,7 @@ def test_a_copy_of_a_state_that_really_existed_is_always_valid() -> None:
         assert {check("backups", copy, writes).sentence for copy in copies} == {""}, seed
 
 
-def test_writes_of_lists_only_writes_that_may_have_taken_effect() -> None:
+def test_writes_extracted_from_a_history_include_unknown_outcomes_but_not_failures() -> None:
     operations = [
         ("write", "v1", "ok"),
         ("cas", ["v1", "v2"], "info"),

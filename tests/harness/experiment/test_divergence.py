@@ -6,14 +6,14 @@ from dkv_harness.history.records import Check, NodeSample, Validity
 VIOLATION = Check(name="committed prefix", validity=Validity.INVALID, sentence="digests differ")
 
 
-def test_differing_keys_are_named_with_both_rows():
+def test_the_explanation_names_a_differing_key_with_its_value_on_both_nodes():
     rows = differences({"a": Row("1", 5), "b": Row("x", 6, has_ttl=True)}, {"a": Row("1", 5)})
     check = Divergence("n1", "n2", rows).explain(VIOLATION)
     assert check.key == "b"
     assert check.sentence.endswith("differ in 1 key: 'b' is x (revision 6, with a TTL) at n1 and missing at n2")
 
 
-def test_differing_digests_with_equal_keys_advise_looking_at_the_rest_of_the_state():
+def test_the_explanation_points_to_other_state_if_digests_differ_but_all_keys_match():
     assert "the same keys, so look at their locks" in Divergence("n1", "n2", {}).explain(VIOLATION).sentence
 
 

@@ -41,7 +41,7 @@ def conducted(path: Path, system: FakeSystem, left_out: Mapping[str, str] | None
     return run(body())
 
 
-def test_a_caller_that_supplies_only_clients_gets_every_check(tmp_path: Path) -> None:
+def test_an_experiment_runs_all_checks_by_default(tmp_path: Path) -> None:
     verdict = conducted(tmp_path, FakeSystem(3))
     assert verdict.validity is Validity.VALID, verdict.sentence
     assert load_verdict(tmp_path) == verdict

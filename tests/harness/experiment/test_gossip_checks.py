@@ -73,7 +73,7 @@ THREE = samples(n1="leader", n2="follower", n3="learner")
         ),
     ],
 )
-def test_differences_lists_where_gossip_views_disagree_with_the_nodes_real_states(
+def test_differences_between_gossip_views_and_real_node_states_are_listed(
     nodes: list[NodeSample], views: Mapping[str, Mapping[str, str]], found: list[str]
 ) -> None:
     assert differences(nodes, views) == found
@@ -89,7 +89,7 @@ def test_the_gossip_convergence_check_fails_with_the_first_remaining_differences
     )
 
 
-def test_statuses_extracts_a_nodes_gossip_view_of_members_and_others() -> None:
+def test_gossip_states_of_members_and_non_members_are_extracted_from_a_nodes_reply() -> None:
     body = {
         "members": [
             {"id": "n1", "gossip": {"status": "alive", "since_s": 1.0}},

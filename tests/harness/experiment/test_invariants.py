@@ -73,14 +73,14 @@ def test_each_seeded_violation_fails_only_its_own_invariant_check(name: str) -> 
     assert checks[name].time_s is not None
 
 
-def test_without_exact_terms_leaders_are_counted_by_role_changes() -> None:
+def test_leaders_are_counted_by_role_changes_if_the_system_reports_no_exact_terms() -> None:
     roles = ["n1 leader", "n1 leader", "n2 leader", "n1 leader", "n1 follower", "n2 follower", "n1 leader"]
     samples = [(sample(time_s, *told.split(), term=0), 0) for time_s, told in enumerate(roles)]
     invariants = judged(samples, Invariants(exact_terms=False))
     assert [*invariants.leaders.values()] == [("n1", 0), ("n2", 2), ("n1", 6)]
 
 
-def test_without_exact_terms_the_election_invariants_are_not_checked() -> None:
+def test_election_invariants_are_skipped_if_the_system_reports_no_exact_terms() -> None:
     invariants = judged([*HEALTHY, *VIOLATIONS[ELECTION]], Invariants(exact_terms=False))
     checks = invariants.checks()
     assert invariants.leaders, "they are counted all the same"
@@ -129,7 +129,9 @@ def test_a_cluster_is_not_idle_while_it_applies_an_internal_entry(poll, expected
 
 
 @pytest.mark.parametrize(("applied", "finding"), [((9, 9, 4), STUCK), ((9, 4, 4), GONE), ((4, 4, 4), GONE)])
-def test_the_violation_calls_entries_lost_only_if_no_majority_has_them(applied: tuple[int, ...], finding: str) -> None:
+def test_committed_entries_are_reported_as_lost_only_if_no_majority_has_applied_them(
+    applied: tuple[int, ...], finding: str
+) -> None:
     invariants = Invariants()
     invariants.feed(sample(0.1, "n1", "leader", commit=9, applied=9), 0)
     invariants.finish([sample(1.0, f"n{place + 1}", applied=index) for place, index in enumerate(applied)])

@@ -27,7 +27,9 @@ OUTSIDE = {"links", "clients", "disk", "power", "corruption", "resets", "slow"}
     ("system", "more"),
     [("dkv", {"clients", "resets", "slow"}), ("etcd", OUTSIDE), ("nats", OUTSIDE), ("zookeeper", OUTSIDE | {"clock"})],
 )
-def test_the_fault_set_everything_adds_the_expected_families_to_all(system: str, more: set[str]) -> None:
+def test_the_fault_set_named_everything_has_more_fault_families_than_the_set_named_all(
+    system: str, more: set[str]
+) -> None:
     assert families(system, "everything") - families(system, "all") == more
 
 
@@ -41,7 +43,9 @@ def test_clock_faults_for_an_untested_system_must_be_requested_by_name() -> None
     ("faults", "by_seed"),
     [("clock", [["monotonic"], ["wall"]]), ("wall-jump", [["wall"]] * 2), ("clock-rate", [["monotonic"]] * 2)],
 )
-def test_a_run_of_another_system_disturbs_only_one_of_the_two_clocks(faults: str, by_seed: list[list[str]]) -> None:
+def test_a_run_of_another_system_disturbs_either_the_wall_or_the_monotonic_clock_but_not_both(
+    faults: str, by_seed: list[list[str]]
+) -> None:
     means = means_of("maelstrom", None)
     assert [clocks_of(means.kinds(faults, 3, ONE_GROUP, seed)) for seed in (0, 1)] == by_seed
 

@@ -59,7 +59,9 @@ def tormented(
     ("takeover_s", "role", "healed_s"),
     [(0.5, "follower", 2), (6, "follower", 7), (99, "follower", 11), (99, "member", 2)],
 )
-def test_a_fault_may_last_until_another_node_leads(takeover_s: float, role: str, healed_s: float) -> None:
+def test_isolating_the_leader_is_extended_until_another_node_takes_over_or_a_limit_passes(
+    takeover_s: float, role: str, healed_s: float
+) -> None:
     records: list[FaultRecord] = []
 
     def view(*roles: str) -> Survey:
@@ -102,7 +104,7 @@ def test_a_fault_is_injected_probed_and_healed_at_its_time() -> None:
     assert len({record.nodes for record in records}) == 1
 
 
-def test_a_fault_that_is_stopped_between_its_steps_is_recorded_as_undecided() -> None:
+def test_a_fault_interrupted_before_its_effect_was_checked_is_recorded_as_undecided() -> None:
     class Stuck(FakeSystem):
         async def kill(self, names: Sequence[str]) -> None:
             await asyncio.Event().wait()
@@ -180,7 +182,7 @@ def test_a_refused_membership_change_is_recorded_and_its_partial_work_is_undone(
     assert {node.process for node in system.members.values()} == {"running"}
 
 
-def test_the_same_fault_hits_the_same_nodes_again() -> None:
+def test_repeating_a_planned_fault_with_the_same_seed_hits_the_same_nodes() -> None:
     faults = [fault(7, "partition-halves", 1.0, 1.0, "any", "any")]
     (first, *_), _ = tormented(faults)
     (again, *_), _ = tormented(faults, FakeSystem(5, 1))

@@ -6,7 +6,9 @@ import sys
 from dkv_harness.experiment import node_settings
 
 
-def test_the_probe_starts_no_node_if_a_wrapper_passes_its_own_configuration(tmp_path, monkeypatch, capsys):
+def test_probing_supported_settings_starts_no_node_even_if_a_wrapper_overrides_the_config(
+    tmp_path, monkeypatch, capsys
+):
     monkeypatch.setattr(node_settings, "PROBE_S", 20.0)
     own = tmp_path / "own.toml"
     own.write_text('rest = "127.0.0.1:0"\ngossip = "127.0.0.1:0"\nraft = "127.0.0.1:0"\n')

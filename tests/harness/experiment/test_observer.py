@@ -44,7 +44,7 @@ class Restarted(FakeSystem):
         )
 
 
-def test_a_manually_restarted_node_may_report_less_progress_without_a_violation() -> None:
+def test_lower_progress_reported_after_a_manual_restart_is_not_a_violation() -> None:
     async def body() -> None:
         world = World(Restarted(3, 1), Links(None))
         observer = Observer(world, world.clock, lambda _: None, lambda: None)

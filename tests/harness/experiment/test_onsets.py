@@ -15,7 +15,7 @@ def test_a_progress_violation_gets_the_time_of_the_fault_that_caused_it(tmp_path
     assert abs(progress.time_s - pair[0].faults[0].start_s) < 1
 
 
-def test_last_served_time_ignores_reads_of_other_nodes_and_keys():
+def test_the_time_of_the_last_successful_read_ignores_other_nodes_and_keys():
     reads = enumerate([("n1", "a"), ("n1", "a"), ("n1", "b"), ("n2", "a")])
     events = [Event(process=0, type=EventType.OK, f="read", key=key, node=node, time_s=at) for at, (node, key) in reads]
     assert last_served_s(events, "n1", ["a"]) == 1

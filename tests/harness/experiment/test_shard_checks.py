@@ -50,7 +50,7 @@ def test_uneven_slot_counts_fail_the_check_unless_balancing_is_off() -> None:
     assert said not in flaws(at_rest(replace(uneven, balance=False), samples(), 60))
 
 
-def test_leaderships_need_not_be_even_while_the_balancer_avoids_a_node() -> None:
+def test_uneven_leadership_passes_the_check_while_the_balancer_avoids_a_node() -> None:
     n1, n2, _, _, n5 = samples(("n2", 4), role="leader")
     n3, n4 = samples(("n4", 4), role="follower")[2:4]
     assert flaws(at_rest(TABLE, [n1, n2, n3, n4, n5], 60)).endswith("n2 has 2 leaderships and n4 has 0")
@@ -66,7 +66,7 @@ def test_leaderships_need_not_be_even_while_the_balancer_avoids_a_node() -> None
         (10, 2, 1, "the epoch of slot 0 fell from 2 to 1 with version 10 of the table"),
     ],
 )
-def test_slot_epochs_must_grow_but_an_older_table_copy_is_tolerated(
+def test_the_slot_epoch_check_rejects_a_decrease_but_tolerates_an_outdated_table(
     version: int, group: int, epoch: int, said: str
 ) -> None:
     epochs = Epochs()
@@ -92,7 +92,7 @@ def test_raft_invariants_are_checked_separately_for_each_group(change: dict[str,
     assert all(check.sentence.startswith("in group 2, ") for check in invariants.violations.values())
 
 
-def test_revision_order_by_key_compares_only_revisions_of_the_same_key() -> None:
+def test_the_per_key_revision_check_compares_only_revisions_of_the_same_key() -> None:
     order = Order(by_key=True)
     for key, revision in (("a", 9), ("b", 3), ("b", 4)):
         order.acknowledged(order.before(key), key, revision, "n1")
@@ -110,7 +110,7 @@ def test_a_marker_key_must_keep_its_revision_until_it_expires() -> None:
     assert "had expired and is back" in mortal.read("m", 5)
 
 
-def test_shard_faults_are_planned_only_for_layouts_that_allow_them() -> None:
+def test_shard_faults_are_planned_only_for_clusters_with_enough_groups_and_suitable_replica_counts() -> None:
     def kinds(words: str, groups: int, replicas: int | None = None) -> set[str]:
         return set(asked(words, tuple(Ability), 5, Layout(groups, replicas)))
 

@@ -53,7 +53,7 @@ def test_a_system_that_reports_no_voters_gets_no_voter_check():
     assert equal_voters([node("n1", role="leader", voters=()), node("n2", voters=())], Onsets()) == []
 
 
-def test_a_voter_mismatch_gets_the_time_of_the_last_agreement():
+def test_a_voter_mismatch_is_dated_to_the_last_poll_at_which_the_nodes_agreed():
     onsets = Onsets()
     for time_s, voters in enumerate([OTHERS, OTHERS, ("n1", "n2"), ("n1", "n2")]):
         poll = [node("n1", time_s, role="leader", voters=voters), node("n2", time_s, voters=OTHERS)]
@@ -61,7 +61,7 @@ def test_a_voter_mismatch_gets_the_time_of_the_last_agreement():
     assert equal_voters(poll, onsets)[0].time_s == 1
 
 
-def test_a_voter_mismatch_is_dated_no_earlier_than_the_nodes_last_lagging_poll():
+def test_a_voter_mismatch_on_a_lagging_node_is_dated_to_the_last_poll_before_it_caught_up():
     onsets = Onsets()
     for time_s, last in enumerate([5, 5, 5, 9, 9]):
         poll = [node("n1", time_s, role="leader"), node("n2", time_s, voters=OTHERS, last=last)]

@@ -80,7 +80,7 @@ def test_a_node_counts_as_repaired_once_it_has_caught_up_as_a_voter_in_all_its_g
     assert damaged.counted == set()
 
 
-def test_a_node_that_may_not_have_read_its_damaged_files_counts_as_damaged_permanently() -> None:
+def test_a_node_stays_counted_as_damaged_if_nothing_proves_that_it_checked_its_files() -> None:
     samples = cluster(FIVE[:3])
     damaged = with_damage(samples, "n3", is_checked=False)
     damaged.see(samples, 2.0)

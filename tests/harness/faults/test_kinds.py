@@ -101,7 +101,9 @@ def test_in_a_bridge_partition_only_the_bridge_node_reaches_both_sides(nodes: in
         ("isolate-follower", 5, 1),
     ],
 )
-def test_a_partitioned_side_has_the_expected_size_and_reaches_only_itself(kind: str, nodes: int, side: int) -> None:
+def test_the_cut_off_side_of_a_partition_has_the_expected_size_and_reaches_no_other_node(
+    kind: str, nodes: int, side: int
+) -> None:
     links, hit, _ = cuts(kind, nodes)
     assert len(hit) == side
     seen = heard(links, nodes)
@@ -118,7 +120,7 @@ def test_a_one_way_fault_never_cuts_both_directions_of_a_link() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("count", [3, 5])
-def test_figure_eight_creates_two_uncommitted_log_tails_and_reelects_the_first_leader(count: int) -> None:
+def test_the_raft_figure_8_scenario_interrupts_two_leaders_and_reelects_the_first(count: int) -> None:
     """Which of the fake's nodes leads is chance: of the seeds those count in which it is the first one's turn again."""
     played = 0
     for seed in range(12):
@@ -140,7 +142,7 @@ def test_figure_eight_creates_two_uncommitted_log_tails_and_reelects_the_first_l
     assert played >= 3
 
 
-def test_the_overtaken_fault_gives_the_old_leader_a_log_tail_and_the_next_a_longer_one() -> None:
+def test_the_overtaken_fault_sends_writes_to_the_old_leader_and_more_writes_to_the_new_one() -> None:
     for seed in range(4):
         system, pressed = FakeSystem(3, seed), list[tuple[str, int]]()
         _, injection, fired, during = run(life("overtaken", seed, system, pressed))
@@ -163,7 +165,7 @@ def test_the_thin_majority_fault_kills_only_the_leader(count: int) -> None:
 
 
 @pytest.mark.parametrize(("count", "removals"), [(3, 2), (4, 3), (5, 2), (7, 2)])
-def test_the_purge_fault_requests_removals_until_the_reachable_nodes_would_be_a_majority(
+def test_the_purge_fault_removes_members_until_the_reachable_nodes_would_form_a_majority(
     count: int, removals: int
 ) -> None:
     system = FakeSystem(count, 1)
@@ -197,7 +199,7 @@ def test_the_slow_remove_fault_delays_links_until_the_member_is_removed() -> Non
     assert [(members, delay_s > 0) for members, delay_s in delays[:2]] == [(3, True), (2, False)]
 
 
-def test_healing_hasty_leader_restores_the_clock_rate_and_removes_link_delays() -> None:
+def test_healing_the_fast_leader_clock_fault_restores_the_clock_rate_and_removes_link_delays() -> None:
     system = FakeSystem(3, 1)
     fault, injection, fired, _ = run(life("hasty-leader", 1, system))
     assert fired is True
@@ -279,7 +281,7 @@ def test_a_refused_faults_message_names_the_missing_tool(word: str) -> None:
         ("everything", "links,disk,power,corruption,slow"),
     ],
 )
-def test_faults_available_only_on_request_are_not_included_in_all(words: str, more: str) -> None:
+def test_opt_in_faults_are_not_included_in_the_fault_set_named_all(words: str, more: str) -> None:
     able = {Ability.PROCESS, Ability.CUT}
     expected = {*asked("all", able, 3), *chosen(filter(None, more.split(",")))}
     assert set(asked(words, able, 3, on_request={Ability.DISK, Ability.SHAPE})) == expected
@@ -294,14 +296,14 @@ def test_other_systems_get_corruption_faults_only_if_requested_by_name() -> None
 
 
 @pytest.mark.parametrize(("nodes", "layout", "why"), [(2, Layout(1), "3 nodes"), (5, Layout(4, 2), "--replicas 3")])
-def test_a_group_of_two_is_never_damaged(nodes: int, layout: Layout, why: str) -> None:
+def test_corruption_faults_are_refused_for_a_group_of_only_two_replicas(nodes: int, layout: Layout, why: str) -> None:
     assert set(chosen(["corruption"])).isdisjoint(asked("all", frozenset(Ability), nodes, layout))
     with pytest.raises(UsageError, match=why):
         asked("corruption", frozenset(Ability), nodes, layout)
 
 
 @pytest.mark.parametrize(("count", "away", "first"), [(3, 1, 2), (4, 1, 3), (5, 2, 3)])
-def test_damaged_election_restarts_the_damaged_node_first_with_the_lagging_nodes(
+def test_the_damaged_election_fault_restarts_only_the_corrupted_and_lagging_nodes_at_first(
     count: int, away: int, first: int
 ) -> None:
     system = FakeSystem(count, 1)
@@ -315,7 +317,7 @@ def test_damaged_election_restarts_the_damaged_node_first_with_the_lagging_nodes
     assert during.count("running") == first
 
 
-def test_possible_keeps_only_faults_that_the_systems_abilities_and_size_allow() -> None:
+def test_fault_kinds_are_filtered_by_the_systems_capabilities_and_cluster_size() -> None:
     able = frozenset({Ability.PROCESS, Ability.CUT})
     kinds = possible(chosen(["all"]), able, 5)
     assert "kill" in kinds

@@ -61,13 +61,13 @@ def test_overlapping_link_shaping_is_combined_and_released_independently() -> No
     run(body())
 
 
-def test_combine_merges_the_delay_loss_and_rate_of_two_link_shapes() -> None:
+def test_combining_two_link_faults_merges_their_delay_loss_and_bandwidth_limit() -> None:
     both = combine(Shape(delay_s=0.1, loss=0.5, rate_bytes_s=100), Shape(jitter_s=0.2, loss=0.5, rate_bytes_s=50))
     assert both == Shape(delay_s=0.1, jitter_s=0.2, loss=0.75, rate_bytes_s=50)
     assert combine(Shape(), Shape()) == Shape()
 
 
-def test_combine_merges_the_shapes_for_each_message_type() -> None:
+def test_combining_two_link_faults_merges_their_settings_for_each_message_type() -> None:
     late, twice = Shape(delay_s=0.1), Shape(duplicate=1.0)
     both = combine(
         Shape(messages={MessageKind.VOTE: late}),

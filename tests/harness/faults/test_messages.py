@@ -31,7 +31,7 @@ class Remembering(FakeSystem):
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_split_vote_gives_two_candidates_half_of_the_votes_each_and_duplicates_them(seed: int) -> None:
+def test_the_split_vote_fault_gives_two_candidates_half_of_the_votes_each_in_duplicate(seed: int) -> None:
     system = Remembering(5, seed)
     _, injection, fired, _ = run(life("split-vote", seed, system))
     leader, one, other = re.findall(r"n\d", injection.detail)
@@ -51,7 +51,7 @@ def test_split_vote_gives_two_candidates_half_of_the_votes_each_and_duplicates_t
 
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.slow
-def test_late_answers_holds_append_replies_until_the_first_leader_leads_again(seed: int) -> None:
+def test_the_late_answers_fault_delays_append_replies_until_the_old_leader_is_reelected(seed: int) -> None:
     system, pressed = Remembering(5, seed), list[tuple[str, int]]()
     _, injection, _, during = run(life("late-answers", seed, system, pressed))
     first, second, _, witness = re.findall(r"n\d", injection.detail)
@@ -65,7 +65,7 @@ def test_late_answers_holds_append_replies_until_the_first_leader_leads_again(se
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_second_life_kills_a_follower_twice_while_the_leaders_read_probe_is_delayed(seed: int) -> None:
+def test_the_second_life_fault_kills_a_follower_twice_while_a_read_is_being_confirmed(seed: int) -> None:
     system = Remembering(3, seed)
     _, injection, fired, _ = run(life("second-life", seed, system))
     leader, name = re.findall(r"n\d", injection.detail)

@@ -73,12 +73,12 @@ async def has_fired(kind, directory, disable):
     return evidence.any_of(record.fired for record in records if record.phase is Phase.PROBE)
 
 
-def test_every_fault_kind_has_a_negative_control():
+def test_every_fault_kind_is_also_tested_with_its_injection_disabled():
     assert {kind for kind, _ in PAIRS} == KINDS.keys()
 
 
 @pytest.mark.parametrize(("kind", "injector"), PAIRS)
-def test_a_kind_fires_only_if_its_injector_works(kind, injector, tmp_path, monkeypatch):
+def test_a_fault_does_not_count_as_fired_if_its_injection_is_disabled(kind, injector, tmp_path, monkeypatch):
     async def do_nothing(*_, **__):
         return RESULTS.get(injector)
 
@@ -94,14 +94,14 @@ def test_a_kind_fires_only_if_its_injector_works(kind, injector, tmp_path, monke
 
 
 @pytest.mark.parametrize("kind", CONTROLS["shards.move"].split())
-def test_a_move_whose_request_times_out_is_undecided_rather_than_fired_or_failed(kind, tmp_path):
+def test_a_shard_move_fault_is_undecided_if_its_request_times_out(kind, tmp_path):
     async def time_out(*_):
         raise Undecided("the move goes on")
 
     assert run(has_fired(kind, tmp_path, lambda world: setattr(world.shards, "move", time_out))) is None
 
 
-def test_another_faults_delay_does_not_count_as_evidence_of_message_loss():
+def test_a_delay_on_the_same_link_is_not_mistaken_for_message_loss():
     async def body():
         world = FakeSystem(3).target().world(asyncio.get_running_loop().time)
         was_lost = await evidence.watch_links(world, [("n1", "n2")], Shape(loss=0.5))

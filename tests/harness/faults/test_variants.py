@@ -28,13 +28,13 @@ def test_consecutive_draws_of_a_fault_kind_target_every_role(kind, roles):
     assert {draft.targets[0] for draft in drafts} == roles
 
 
-def test_power_loss_with_slow_disks_first_restarts_only_a_bare_majority():
+def test_after_a_power_loss_with_slow_disks_only_a_minimal_majority_restarts_at_first():
     system = FakeSystem(5)
     _, _, _, during = run(life("power-loss-slow-disks", 1, system, turn=0))
     assert sorted(during) == ["dead"] * 2 + ["running"] * 3
 
 
-def test_interrupted_power_loss_names_the_slow_disks():
+def test_the_record_of_an_interrupted_power_loss_fault_names_the_nodes_with_slow_disks():
     records = []
 
     async def interrupt():
@@ -52,7 +52,7 @@ def test_interrupted_power_loss_names_the_slow_disks():
     assert records[0].detail.endswith("being injected; n2, n1 had slow disks, and restart first")
 
 
-def test_different_followers_miss_the_join_and_the_leave():
+def test_the_add_fault_isolates_one_follower_during_the_join_and_another_during_the_leave():
     system = FakeSystem(3)
     cuts = []
 
@@ -69,7 +69,7 @@ def test_different_followers_miss_the_join_and_the_leave():
 @pytest.mark.parametrize(
     ("preferred", "hit"), [("segment-", {"segment-2"}), ("absent", {"segment-1", "segment-2", "journal"})]
 )
-def test_damage_hits_the_largest_preferred_file(preferred, hit):
+def test_damage_hits_the_largest_file_of_the_preferred_type(preferred, hit):
     files = [
         DataFile(name, 10 + place, 0, (range(10),)) for place, name in enumerate(["segment-1", "segment-2", "journal"])
     ]

@@ -206,7 +206,7 @@ SAVED: dict[str, Callable[[str], bytes]] = {
 @pytest.mark.parametrize(
     "text", [OWN, EDN_LINES, LOG, WORDS, JSON_LINES], ids=["ours", "EDN", "log", "history.txt", "JSON"]
 )
-def test_a_history_gives_the_same_operations_however_its_file_was_saved(
+def test_a_history_parses_the_same_regardless_of_file_encoding_and_line_endings(
     text: str, save: Callable[[str], bytes]
 ) -> None:
     saved = save(text)
@@ -308,7 +308,7 @@ def timed(*rows: tuple[int, str, object, object]) -> str:
     )
 
 
-def test_operations_of_different_clients_overlap_if_one_ends_when_the_other_begins() -> None:
+def test_operations_of_different_clients_count_as_concurrent_if_end_and_start_times_are_equal() -> None:
     """But one client does one thing after the other, also within a moment."""
     text = timed(
         *((0, "invoke", 1, 10), (0, "ok", 1, 20), (0, "invoke", 2, 20), (0, "ok", 2, 30)),
@@ -339,7 +339,7 @@ def test_jepsen_log_timestamps_become_the_invoke_and_return_times() -> None:
 
 
 @pytest.mark.parametrize("text", [WORDS, VECTORS, NUMBERED_LOG])
-def test_a_failed_cas_is_parsed_without_an_error_in_every_file_format_of_a_run(text: str) -> None:
+def test_a_failed_cas_without_a_stated_reason_is_parsed_with_no_error_code(text: str) -> None:
     assert read(text)[-1].error is None
 
 
@@ -459,6 +459,6 @@ def test_decimal_commas_are_read_as_points(moments: str, delimiter: str) -> None
 
 
 @pytest.mark.parametrize("moments", ["998 999 1,000 1,001", "998,5 999 1.000 1.001", "1,5 2 3 1,000,000"])
-def test_times_that_may_contain_thousands_separators_are_refused(moments: str) -> None:
+def test_times_with_ambiguous_thousands_separators_are_refused(moments: str) -> None:
     with pytest.raises(HistoryError, match="is not a time"):
         read(TWO_CALLS.format(*moments.split()))

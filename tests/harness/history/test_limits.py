@@ -103,7 +103,7 @@ def test_a_number_of_more_than_4300_characters_is_refused() -> None:
 
 
 @pytest.mark.parametrize("filler", "[ \n,")
-def test_recognising_a_format_takes_no_quadratic_time(filler: str) -> None:
+def test_format_detection_stays_fast_on_a_million_characters_of_junk(filler: str) -> None:
     """Quadratic time would be hours, and end the test by its timeout."""
     with pytest.raises(HistoryError, match="not a history that can be read"):
         files.parse(f"{'x' * (filler == '[')}{filler * 1_000_000}x".encode())

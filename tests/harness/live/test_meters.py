@@ -39,7 +39,7 @@ def test_the_counters_of_a_restarted_node_are_counted_from_zero() -> None:
     assert traffic(before, after).writes.per_s == 10
 
 
-def test_a_single_reading_of_the_counters_of_a_node_gives_no_traffic() -> None:
+def test_no_traffic_rates_are_computed_until_the_counters_were_read_twice() -> None:
     reading = {"n1": read(exposition(1000, 0, 0), 10.0)}
     assert traffic({}, reading) == traffic(reading, reading)
     assert traffic({}, reading).routes == ()

@@ -24,7 +24,7 @@ CASES = {
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_the_offered_membership_commands_depend_on_the_cluster_status(case: str) -> None:
+def test_the_page_offers_add_leave_and_remove_only_if_the_cluster_status_allows_them(case: str) -> None:
     survey, offered = CASES[case]
     commands = ["add", *(f"{verb} {name}" for name in survey.names for verb in ("leave", "remove"))]
     assert ", ".join(command for command in commands if command not in obstacles(survey)) == offered

@@ -74,13 +74,13 @@ CASES: dict[str, tuple[list[Nodes], list[int | None]]] = {
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_served_requests_per_second_are_computed_for_each_polling_step(case: str) -> None:
+def test_throughput_is_computed_for_each_interval_between_two_polls(case: str) -> None:
     rounds, served_per_s = CASES[case]
     assert [step.load and step.load.served_per_s for step in steps_of(rounds)] == served_per_s
 
 
 @pytest.mark.parametrize("state", [KILLED, PAUSED])
-def test_a_reading_counts_although_its_node_fails_before_the_round_is_evaluated(state: State) -> None:
+def test_the_last_counter_reading_of_a_failed_node_is_included_in_the_throughput(state: State) -> None:
     throughput = Throughput()
     for at_s, value in ((101, 0), (102, 100), (103, state), (105, state), (107, state)):
         throughput.see(polled(at_s, {"n1": value, "n2": 0}, {}))

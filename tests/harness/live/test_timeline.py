@@ -135,7 +135,7 @@ def test_a_disagreement_about_leader_or_voters_is_reported_only_if_it_persists()
     )
 
 
-def test_different_digests_at_the_same_index_are_reported_at_once_and_permanently() -> None:
+def test_nodes_with_different_data_digests_at_one_index_are_reported_at_once() -> None:
     one, other, later = Digest(5, "aa"), Digest(5, "bb"), Digest(6, "cc")
     agreed = seen(poll(10, digests={"n1": one, "n2": later}), poll(11, digests={"n1": later, "n2": later}))
     assert agreed.disagreements == ()
@@ -151,7 +151,7 @@ def test_the_dashboard_reports_that_no_cluster_runs_or_that_it_was_stopped() -> 
     ]
 
 
-def test_cards_show_the_state_of_each_node_and_wires_the_state_of_each_link() -> None:
+def test_the_dashboard_shows_the_state_of_each_node_and_each_link() -> None:
     behind = {"n3": status("n3", "n1", 6, applied_index=90, last_index=95)}
     dashboard = seen(poll(10, statuses=behind, ended={"n2": State.DEAD}, cuts=frozenset({("n1", "n3")})))
     cards = {card.name: card for card in dashboard.cards}
@@ -165,7 +165,7 @@ def test_cards_show_the_state_of_each_node_and_wires_the_state_of_each_link() ->
     assert not wires["n2", "n1"].up
 
 
-def test_the_leaders_traffic_stays_while_only_other_nodes_are_read_again():
+def test_the_write_rate_stays_unchanged_when_a_poll_has_no_new_counters_from_the_leader():
     def read(at_s, commits):
         return Meters(at_s, {}, {}, {math.inf: commits})
 
@@ -176,7 +176,7 @@ def test_the_leaders_traffic_stays_while_only_other_nodes_are_read_again():
     assert [dashboard.traffic.writes.per_s for dashboard in shown] == [0, 50, 50, 50, 50, 0]
 
 
-def test_the_headline_omits_commits_until_the_leader_is_measured() -> None:
+def test_the_headline_shows_the_commit_rate_only_after_two_readings_of_the_leader() -> None:
     def read(at_s: float, leader: str, term: int, read_s: float) -> Poll:
         return replace(poll(at_s, leader, term), meters={"n1": Meters(read_s), "n2": Meters(read_s)})
 

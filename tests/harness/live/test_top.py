@@ -15,7 +15,7 @@ from tests.harness.command import VERB_S, Harness
 
 
 @pytest.mark.slow
-def test_top_prints_one_frame_with_once_and_otherwise_runs_until_q_is_pressed(harness: Harness) -> None:
+def test_top_runs_until_q_is_pressed_unless_the_once_flag_is_given(harness: Harness) -> None:
     assert harness.run("top", "--once").code == 1
     harness.up("3")
     assert harness.run("top").code == VerbExit.USAGE

@@ -94,7 +94,7 @@ def test_an_interrupted_measurement_is_not_reported_as_passed():
 
 
 @pytest.mark.parametrize(("rate_per_s", "has_all"), [(1000, True), (900, False)])
-def test_the_overview_lacks_some_event_charts_if_it_has_a_throughput_panel(rate_per_s, has_all):
+def test_the_overview_omits_some_event_charts_when_a_variant_misses_the_target_rate(rate_per_s, has_all):
     curve = curve_of([round_of(30, 40, rate_per_s=rate_per_s)])
     assert event_charts.are_all_in(charts.overview(curve, ""), curve) is has_all
 
@@ -125,7 +125,7 @@ def test_the_summary_comes_last_in_the_terminal_and_first_on_the_html_page(tmp_p
     assert page.index(three) < page.index("<img") < page.index("<table")
 
 
-def test_tables_give_the_undisturbed_latency_beside_that_of_events_and_whole_rounds():
+def test_tables_show_the_latency_outside_events_next_to_the_latency_during_events():
     curve = three_or_five()
     assert [row[:2] + row[-1:] for row in tables.by_event(curve)[1::2]] == [
         ["undisturbed", "3", "30.0"],
@@ -136,7 +136,7 @@ def test_tables_give_the_undisturbed_latency_beside_that_of_events_and_whole_rou
     assert (record["undisturbed_missed"], record["event_1_missed"]) == ("", TERM)
 
 
-def test_the_undisturbed_columns_follow_the_columns_of_the_last_event():
+def test_the_columns_for_the_time_without_events_come_after_the_event_columns():
     names = [*next(tables.records(curve_of([round_of(30, 40, 45)])))]
     assert names[names.index("greatest_event_2_command_ms") + 1] == "undisturbed_p50_ms"
 
@@ -158,7 +158,7 @@ def test_overview_keeps_the_events_with_the_highest_p99():
     assert "4 of 6 events" in overview.notes[-1]
 
 
-def test_overview_of_two_factors_has_the_undisturbed_and_the_worst_p99():
+def test_an_overview_of_two_factors_plots_the_p99_without_events_and_in_the_worst_event():
     curve = curve_of([round_of(30, 40, 89)], [round_of(20, 70, 10)], varied=("nodes=3", "flush=0,5ms"))
     panels = charts.overview(curve, "").panels[:2]
     assert [[line.points[0].y.median for line in panel.lines] for panel in panels] == [[30, 20], [89, 70]]
@@ -171,7 +171,7 @@ def test_overview_has_a_throughput_panel_only_if_a_variant_missed_its_target_rat
 
 
 @pytest.mark.slow
-def test_long_times_are_drawn_in_seconds():
+def test_long_durations_on_a_chart_axis_are_labelled_in_seconds():
     (picture,) = event_charts.pictures(three_or_five())
     image = plots.svg(picture)
     assert ">10 s<" in image

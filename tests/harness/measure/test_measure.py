@@ -152,7 +152,7 @@ def test_a_locust_option_that_measure_cannot_use_is_refused(typed, refusal):
 
 
 @pytest.mark.parametrize("source", ["typed", "configured"])
-def test_the_limit_search_omits_events_and_the_rounds_omit_the_rate_requirement(source):
+def test_events_are_left_out_of_the_search_for_the_maximum_throughput(source):
     variants = variants_of(["value-size=100,100KB"], {})
     given = {"dkv_events": "kill leader", "dkv_require": "p99<1s,stall<2s,rate>900"}
     words = LocustWords([], Settings(**{source: given}), variants)
@@ -201,7 +201,7 @@ def three_values(prepared, out):
     return done
 
 
-def test_rounds_alternate_between_variants_at_half_of_the_lowest_throughput_limit(undrawn, tmp_path):
+def test_the_variants_run_in_turn_at_half_the_maximum_throughput_of_the_slowest_variant(undrawn, tmp_path):
     three_values(undrawn, tmp_path)
     assert undrawn.asked[3:] == [(n, f"round-{r}", "690") for n, r in ((1, 1), (3, 1), (3, 2), (1, 2))]
 
@@ -226,7 +226,7 @@ def test_the_throughput_limit_is_printed_with_its_requirement_and_advice(undrawn
     assert "(--cpu 0.2)" in text
 
 
-def test_progress_output_shows_each_step_of_the_limit_search(undrawn, tmp_path):
+def test_progress_output_shows_each_step_of_the_search_for_the_maximum_throughput(undrawn, tmp_path):
     assert "step     4,000 per second: p50 2.00 ms, p99 2.00 ms, held" in three_values(undrawn, tmp_path).stderr
 
 
@@ -261,7 +261,7 @@ def test_the_page_and_the_plots_mark_a_variant_that_failed(prepared, tmp_path):
         ("--vary nodes=1,3 --no-limit", "--dkv-rate", ["500", "500"]),
     ],
 )
-def test_measurements_without_a_limit_search_pass_their_load_flag_to_each_run(undrawn, tmp_path, words, flag, values):
+def test_the_rate_or_user_count_of_each_variant_is_passed_to_locust(undrawn, tmp_path, words, flag, values):
     undrawn.outcomes = [round_of(100), round_of(200)]
     assert measure(tmp_path, "--rounds", "1", *words.split()).exit_code == 0
     assert [flags.get(flag) for flags in undrawn.flags] == values
@@ -304,7 +304,7 @@ def test_the_page_says_if_the_keys_were_not_preloaded(undrawn, tmp_path, is_prel
     assert ("10,000, not preloaded" in (tmp_path / "report.html").read_text()) is not is_preloaded
 
 
-def test_cpu_limit_leaves_more_cores_to_workers():
+def test_a_cpu_limit_on_the_nodes_frees_cores_for_locust_workers():
     assert cores.workers([each.spec for each in variants_of(["nodes=1,3"], {"cpu": "0.15"})], 4) == 3
 
 
@@ -327,7 +327,7 @@ def test_numeric_factor_has_a_numeric_axis(vary, places, is_logarithmic):
     assert ([point.x for point in chart.lines[0].points], chart.log_x) == (places, is_logarithmic)
 
 
-def test_second_factor_has_a_line_for_each_value():
+def test_a_plot_of_two_factors_has_one_line_for_each_value_of_the_second_factor():
     lines = plotted("rate=100,200,400", "flush=0,5ms").lines
     assert [(line.style.label, len(line.points)) for line in lines] == [("flush 0", 3), ("flush 5ms", 3)]
     assert lines[0].style.light != lines[1].style.light
@@ -416,7 +416,7 @@ def test_a_variant_fails_if_its_locust_user_sends_the_load_to_another_cluster(tm
 
 @pytest.mark.slow
 @pytest.mark.real_starts
-def test_an_interrupt_leaves_no_process_and_keeps_the_measured_throughput_limit(tmp_path):
+def test_an_interrupted_measurement_keeps_the_throughput_limit_found_so_far(tmp_path):
     words = ("--dkv-step-time", "0.5", "--dkv-keys", "10", "--dkv-timeout", "1", "--dkv-rate", "20", "-t", "1h")
     with subprocess.Popen(command(tmp_path, "--vary", "level=none", "--", *words), stdout=subprocess.PIPE) as process:
         try:
@@ -489,7 +489,7 @@ USUAL = rounds_of(2, 2, 2)
         (USUAL, 3 * [HarnessError("n1 did not start")], 3, "FAILED"),
     ],
 )
-def test_a_tolerance_judges_each_row_against_the_first_round_by_round(
+def test_with_a_tolerance_the_exit_code_says_if_a_variant_is_slower_than_the_first_variant(
     undrawn, tmp_path, first, second, code, conclusion
 ):
     for number, pair in enumerate(zip(first, second, strict=True)):
@@ -501,7 +501,7 @@ def test_a_tolerance_judges_each_row_against_the_first_round_by_round(
     assert f"<b>{done.stdout.splitlines()[-1].partition(':')[0]}</b>" in (tmp_path / "report.html").read_text()
 
 
-def test_a_tolerance_skips_the_search_and_adds_its_results_to_the_json(undrawn, tmp_path):
+def test_the_json_output_lists_each_comparison_when_a_tolerance_is_given(undrawn, tmp_path):
     undrawn.outcomes = 2 * USUAL
     done = measure(tmp_path, "--vary", "flush=0,20ms", "--tolerance", "10%", "-o", "json")
     assert {name for _, name, _ in undrawn.asked} == {"round-1", "round-2", "round-3"}

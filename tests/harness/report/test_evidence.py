@@ -43,7 +43,7 @@ def test_a_progress_violation_lists_each_error_of_the_stalled_node_once():
     assert related(check, *failures) == ["3.000 to 3.100 s  n2 (leader)  k  write v  fail  FULL"]
 
 
-def test_the_report_names_the_elements_that_a_read_lacks_from_an_earlier_read():
+def test_the_report_names_the_list_elements_that_disappeared_between_two_reads():
     results = {1: ["a", "b", "c"], 3: ["a", "c"]}
     reads = [
         Operation(0, "read", "k", None, 0, at, EventType.OK, return_s=at + 1, result=results[at]) for at in results

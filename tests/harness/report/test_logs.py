@@ -143,7 +143,7 @@ def test_a_long_log_is_trimmed_to_the_lines_around_the_time_of_interest(
 
 
 @pytest.mark.slow
-def test_the_page_stays_small_whatever_is_logged(tmp_path: Path) -> None:
+def test_the_page_size_stays_bounded_even_with_huge_node_logs(tmp_path: Path) -> None:
     texts = {N1: "<" * 20_000 + "\n", N2: "\x00é\n" * 50, "n1/messages.log": "- " + "→" * 5000 + "\n"}
     written = [(number / 100, name, text) for number in range(500) for name, text in texts.items()]
     small = run_with(tmp_path / "small", [], broken_at(4.0))
@@ -209,7 +209,7 @@ LAST MESSAGES BEFORE THE VIOLATION AT 8.000 S
         (Validity.VALID, {}, ""),
     ],
 )
-def test_the_log_excerpt_of_a_check_without_a_timestamp_has_the_expected_heading(
+def test_a_failed_check_without_a_time_shows_the_log_lines_before_its_detection_or_the_runs_end(
     validity: Validity, figures: dict[str, float], heading: str, tmp_path: Path
 ) -> None:
     check = Check(name="crashes", validity=validity)
@@ -238,7 +238,7 @@ def test_the_report_keeps_the_last_log_lines_and_the_innermost_traceback_frames(
     assert plain.count("outer_") < 10
 
 
-def test_an_old_traceback_does_not_replace_the_last_lines(tmp_path: Path) -> None:
+def test_an_old_traceback_does_not_push_newer_log_lines_out_of_the_report(tmp_path: Path) -> None:
     later = "".join(f"step {letter}\n" for letter in "ghijklmnopqrstuvwxyz")
     run = run_with(tmp_path / "run", [(1, N1, TRACEBACKS["Go"]), (2, N1, later)], broken_at(2.0))
     plain = (run / files.TEXT).read_text("utf-8")
@@ -268,7 +268,7 @@ def test_markup_and_control_characters_in_a_log_are_escaped_in_all_reports(tmp_p
         ("", "12 21 13 31 23 32", "all links among n1 n2 n3"),
     ],
 )
-def test_a_fault_is_described_with_both_ends_of_its_links(nodes: str, links: str, told: str) -> None:
+def test_the_description_of_a_link_fault_names_the_nodes_at_both_ends(nodes: str, links: str, told: str) -> None:
     pairs = tuple((f"n{link[0]}", f"n{link[1]}") for link in links.split())
     assert summary.where(Band(1, "cut", 0, 0, None, tuple(nodes.split()), pairs)) == told
 
@@ -283,7 +283,7 @@ IN_SIGHT = """(() => {
 
 @pytest.mark.slow
 @pytest.mark.skipif(program() is None, reason="no Chromium is installed")
-def test_the_page_opens_at_the_violation_and_filters_the_lines(tmp_path: Path) -> None:
+def test_the_page_opens_at_the_time_of_the_violation_and_can_filter_log_lines(tmp_path: Path) -> None:
     written = [(number / 100, (N1, N2)[number % 2], f"line {number}\n") for number in range(1000)]
     written.insert(500, (4.995, N1, "<b id=markup>Vote</b>\n"))
     run = run_with(tmp_path / "run", written, broken_at(5.0), fault(1, 1, 10))
@@ -315,7 +315,7 @@ def test_the_page_opens_at_the_violation_and_filters_the_lines(tmp_path: Path) -
     asyncio.run(look())
 
 
-def test_a_lasting_problem_is_reported_with_the_faults_and_logs_after_its_onset(tmp_path: Path) -> None:
+def test_a_long_lasting_violation_is_reported_with_the_faults_and_logs_from_when_it_began(tmp_path: Path) -> None:
     written = [(2.5, N1, "the disk failed\n"), *((60.0 + n, N1, f"late {'x' * n}\n") for n in range(30))]
     faults = [record for number in range(9) for record in fault(number, 2.2 + number, 3.0 + number)]
     run = run_with(tmp_path, written, dated(broken_at(None), 2.0), faults)
@@ -331,7 +331,7 @@ def test_startup_log_lines_do_not_push_a_storage_warning_out_of_the_report(tmp_p
     assert f"MEMBERSHIP BEFORE THE VIOLATION AT 40.000 S\n  n1\n     1.000 s  {damage}\n" in shown
 
 
-def test_another_violation_gets_its_own_log_excerpt_only_if_it_is_distant_in_time(tmp_path: Path) -> None:
+def test_a_second_violation_gets_a_separate_log_excerpt_only_if_far_in_time_from_the_first(tmp_path: Path) -> None:
     times_s = {"near": 2.5, "far": 9.0}
     others = [Check(name=name, validity=Validity.INVALID, time_s=time_s) for name, time_s in times_s.items()]
     run = run_with(tmp_path, [(8.0, N1, "late\n")], broken_at(2.0), others=others)

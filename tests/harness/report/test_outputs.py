@@ -63,7 +63,7 @@ def test_the_columns_and_time_bars_of_the_violating_operations_are_aligned(runs:
 
 
 @pytest.mark.slow
-def test_the_headline_omits_the_failed_assumptions_of_the_verdict(runs: Path) -> None:
+def test_the_headline_omits_the_note_about_assumptions_that_did_not_hold(runs: Path) -> None:
     run = recording(runs / "valid")
     [wrong] = [one for one in run.verdict.assumptions if not one.held]
     long = msgspec.structs.replace(run.verdict, sentence=f"All is well ({wrong.name}: {wrong.sentence}; more: of it)")
@@ -71,7 +71,7 @@ def test_the_headline_omits_the_failed_assumptions_of_the_verdict(runs: Path) ->
     assert summary.headline(run) == run.verdict.sentence
 
 
-def test_evidence_that_cannot_be_read_does_not_hide_the_verdict() -> None:
+def test_a_violation_with_unreadable_operations_is_summarised_without_an_error() -> None:
     check = Check(name="log matching", validity=Validity.INVALID, sentence="two logs differ", operations=({"term": 3},))
     assert summary.story(check) == ()
 
@@ -172,7 +172,7 @@ def fault(phase: Phase, at_s: float, fired: bool | None = None, detail: str = ""
         ([fault(Phase.INJECT, 1, False, "taken")], 1.5, False),
     ],
 )
-def test_the_records_of_one_fault_are_merged_into_one_time_band(
+def test_the_start_and_end_records_of_a_fault_are_merged_into_one_time_interval(
     records: list[FaultRecord], healed_s: float | None, fired: bool | None
 ) -> None:
     [band] = bands(records)
@@ -195,7 +195,7 @@ def test_a_truncated_last_line_of_a_run_file_is_ignored(runs: Path) -> None:
         ("history.jsonl", b'{"format":"dkv-history","version":99}\n'),
     ],
 )
-def test_a_run_file_with_foreign_content_is_refused_with_its_name(name: str, content: bytes) -> None:
+def test_a_run_file_in_the_wrong_format_is_refused_with_the_file_name(name: str, content: bytes) -> None:
     with pytest.raises(Refused, match=name):
         parse("run", {name: content})
 

@@ -140,7 +140,7 @@ def operation(process: int, invoke_s: float, return_s: float | None, type: Event
     return Operation(process, "read", "k", None, 0, invoke_s, type, return_s=return_s)
 
 
-def test_a_client_keeps_its_row_when_it_continues_under_a_new_process_number() -> None:
+def test_a_client_stays_in_one_chart_row_when_its_process_number_changes() -> None:
     told = [
         operation(0, 0.0, 1.0),
         operation(1, 0.1, 2.0, EventType.INFO),
@@ -157,7 +157,7 @@ def test_the_page_has_one_row_for_each_client(runs: Path) -> None:
     assert set(client_rows(recording(runs / "large").operations).values()) == set(range(16))
 
 
-def test_growing_lists_are_stored_compactly_as_differences() -> None:
+def test_lists_that_grow_are_stored_as_differences_from_the_previous_list() -> None:
     values = page_module.Values(unordered=False)
     lists = [list(range(length)) for length in range(300)]
     numbers = [values.number(one, "k") for one in lists]
@@ -165,7 +165,9 @@ def test_growing_lists_are_stored_compactly_as_differences() -> None:
     assert len(json.dumps(values.table.rows)) < 20_000
 
 
-def test_dissimilar_long_lists_are_stored_as_their_length_and_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_long_list_unlike_earlier_lists_is_stored_as_length_and_first_and_last_elements(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(page_module, "SPLICED_ELEMENTS_MAX", 50)
     values = page_module.Values(unordered=False)
     values.number(list(range(40)), "k")
@@ -179,7 +181,7 @@ def test_sets_with_the_same_elements_in_another_order_are_stored_once() -> None:
     assert values.number(list(range(20)), "k") == values.number(list(reversed(range(20))), "k")
 
 
-def test_thousands_of_samples_are_thinned_but_no_change_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reducing_thousands_of_node_samples_keeps_every_role_change(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(page_module, "SAMPLES_MAX", 100)
     samples = [
         NodeSample(time_s=step / 10, node=node, process="running", role="leader" if step == 333 else "follower", term=1)

@@ -34,12 +34,14 @@ def operation(
         ([float(n) for n in range(1, 101)], 1.0, 100.0),
     ],
 )
-def test_percentile_is_the_nearest_rank(values: list[float], share: float, expected: float) -> None:
+def test_percentiles_use_the_nearest_rank_method(values: list[float], share: float, expected: float) -> None:
     assert statistics.percentile(values, share) == expected
 
 
 @given(st.lists(st.floats(0, 1e3), min_size=1), st.floats(0.01, 1))
-def test_a_percentile_is_one_of_the_values_and_covers_its_share_of_them(values: list[float], share: float) -> None:
+def test_a_percentile_is_an_input_value_with_at_least_the_given_fraction_at_or_below_it(
+    values: list[float], share: float
+) -> None:
     ordered = sorted(values)
     found = statistics.percentile(ordered, share)
     assert found in ordered
@@ -74,7 +76,7 @@ def test_availability_is_the_share_of_operations_that_were_answered(
     assert statistics.availability(told) == expected
 
 
-def test_the_longest_gap_without_a_success_may_reach_the_start_or_end_of_the_run() -> None:
+def test_the_longest_gap_without_a_success_includes_the_start_and_end_of_the_run() -> None:
     told = [operation(0, 1.0), operation(1, 1.5), operation(2, 4.0, EventType.INFO)]
     assert statistics.longest_silence(told, 5.0) == Gap(1.5, 5.0)
     assert statistics.longest_silence([], 5.0) == Gap(0.0, 5.0)
@@ -86,7 +88,7 @@ def look(time_s: float, *claims: tuple[str, str, int]) -> list[NodeSample]:
     ]
 
 
-def test_leaderless_periods_begin_and_end_at_the_times_of_status_samples() -> None:
+def test_periods_without_a_leader_are_derived_from_the_node_status_samples() -> None:
     samples = [
         *look(0.0, ("n1", "leader", 1), ("n2", "follower", 1)),
         *look(0.1, ("n1", "", 0), ("n2", "follower", 1)),
@@ -98,7 +100,7 @@ def test_leaderless_periods_begin_and_end_at_the_times_of_status_samples() -> No
     assert statistics.leaderless([], 0.9) == ()
 
 
-def test_a_node_counts_as_removed_from_the_poll_in_which_it_disappears_for_good() -> None:
+def test_the_removal_time_of_a_node_is_the_first_poll_after_its_last_appearance() -> None:
     looks = {0.1: "n1 n2 n3", 0.2: "n1 n3", 0.3: "n1 n2 n3 n4", 0.4: "n1 n2 n4", 0.5: "n1 n2"}
     samples = [
         NodeSample(time_s=at, node=node, process="dead") for at, names in looks.items() for node in names.split()

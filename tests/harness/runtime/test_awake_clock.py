@@ -40,7 +40,7 @@ def test_a_jump_of_the_clock_is_recorded_as_lost_time_exactly_once() -> None:
     run(body())
 
 
-def test_is_heard_measures_its_timeout_in_poll_intervals_instead_of_clock_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_waiting_for_socket_data_counts_poll_intervals_instead_of_elapsed_time(monkeypatch: pytest.MonkeyPatch) -> None:
     """However long a beat took: a process that stands still wakes up in the midst of one."""
     left = [[], [], [], [(0, select.POLLIN)]]
 
@@ -59,7 +59,7 @@ def test_is_heard_measures_its_timeout_in_poll_intervals_instead_of_clock_time(m
         end.close()
 
 
-def test_is_heard_is_true_when_data_arrives_or_the_peer_closes_the_socket() -> None:
+def test_waiting_for_socket_data_succeeds_when_data_arrives_or_the_peer_closes() -> None:
     ours, theirs = socket.socketpair()
     with ours:
         assert not is_heard(ours, BEAT_S)
@@ -70,7 +70,7 @@ def test_is_heard_is_true_when_data_arrives_or_the_peer_closes_the_socket() -> N
         assert is_heard(ours, BEAT_S)
 
 
-def test_time_lost_to_a_freeze_is_reported_as_a_failed_assumption() -> None:
+def test_a_machine_freeze_during_a_run_is_reported_with_its_duration() -> None:
     assert assumptions.awake(0.0).held
     assert not assumptions.awake(23.0).held
     assert "23.0 s" in assumptions.awake(23.0).sentence

@@ -14,7 +14,7 @@ CACHED = "anon 60\nfile 1940\nshmem 40\ninactive_file 1800\nactive_file 100\n"
     ("limit", "stat", "free_bytes"),
     [("max", CACHED, 4096), ("2048", "", 48), ("2048", CACHED, 1948), ("9000", CACHED, 4096), ("1000", "", 0)],
 )
-def test_page_cache_counts_as_free(limit: str, stat: str, free_bytes: int, tmp_path: Path) -> None:
+def test_the_page_cache_counts_as_free_memory(limit: str, stat: str, free_bytes: int, tmp_path: Path) -> None:
     group = {"max": limit, "current": "2000", "stat": stat}
     files = {"proc/meminfo": "MemAvailable: 4 kB", **{f"sys/fs/cgroup/memory.{name}": group[name] for name in group}}
     for name, text in files.items():

@@ -30,7 +30,7 @@ def nothing_hidden(monkeypatch: pytest.MonkeyPatch) -> None:
         ("--any {}", None),
     ],
 )
-def test_a_secret_of_a_command_is_masked_there_and_wherever_it_is_repeated(command: str, secret: str | None) -> None:
+def test_a_secret_in_a_command_line_is_also_masked_in_later_messages(command: str, secret: str | None) -> None:
     secret = secret or new_token()
     assert shlex.split(masking.masked_command(*shlex.split(command.format(secret)))) == shlex.split(
         command.format("***")
@@ -51,14 +51,14 @@ def test_commands_without_secrets_are_left_unchanged(command: str) -> None:
     assert masking.masked_command(*shlex.split(command)) == command
 
 
-def test_a_secret_is_masked_whichever_of_its_characters_are_escaped() -> None:
+def test_a_secret_is_also_masked_in_url_encoded_and_escaped_forms() -> None:
     masking.hide(secret := "ä b/c&d\"e'f\\g")
     in_urls = [quote(secret), quote(secret, safe="&'"), quote(secret, safe="").lower(), quote_plus(secret)]
     in_code = [repr(secret)[1:-1], repr(secret.encode())[2:-1], json.dumps(secret)[1:-1]]
     assert {masking.masked(f"/a/{form}/b") for form in (secret, *in_urls, *in_code)} == {"/a/***/b"}
 
 
-def test_a_password_that_was_taken_for_a_port_is_masked() -> None:
+def test_a_url_password_is_masked_in_an_error_that_mistakes_it_for_a_port() -> None:
     masking.hide_arguments(["http://ann:sesame#1@shop"])
     assert masking.masked("not a port: 'sesame'") == "not a port: '***'"
 
@@ -80,5 +80,5 @@ def test_a_fencing_token_in_a_log_is_not_masked() -> None:
         ("invalid token: expired", "invalid token: expired"),
     ],
 )
-def test_an_exceptions_text_loses_the_values_of_settings_that_are_named_like_secrets(text: str, shown: str) -> None:
+def test_passwords_and_api_keys_are_masked_in_exception_messages(text: str, shown: str) -> None:
     assert masking.masked_message(text) == shown

@@ -56,7 +56,7 @@ def said(name: str, loop: str, on_sigint: str, on_sighup: str = "SIG_DFL", work_
         ("SIGHUP", "None", "SIG_IGN"),
     ],
 )
-def test_a_signal_in_a_callback_stops_the_work_and_a_repeat_does_not_stop_cleanup(
+def test_a_second_signal_does_not_interrupt_the_cleanup_after_the_first_signal(
     name: str, loop: str, on_sigint: str
 ) -> None:
     assert said(name, loop, on_sigint) == ["cleaned up", "interrupted", "interrupted"]

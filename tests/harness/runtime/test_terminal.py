@@ -69,7 +69,7 @@ def own_strings() -> Iterator[str]:
 
 
 @pytest.mark.slow
-def test_every_printable_character_in_our_own_strings_has_an_ascii_replacement() -> None:
+def test_every_printable_character_in_the_source_strings_has_an_ascii_fallback() -> None:
     written = {character for text in own_strings() for character in text if character.isprintable()}
     assert len(written) > 100
     plain = {character: character.encode("ascii", terminal.ERRORS).decode() for character in written}

@@ -62,15 +62,17 @@ def test_the_headline_reports_a_running_election() -> None:
         "learners elect nobody",
     ],
 )
-def test_the_cluster_counts_as_electing_if_enough_voters_are_running(survey: Survey, expected: bool) -> None:
+def test_a_cluster_without_a_leader_counts_as_electing_only_if_a_majority_of_voters_runs(
+    survey: Survey, expected: bool
+) -> None:
     assert electing(survey) == expected
 
 
-def test_of_two_nodes_that_claim_to_lead_the_one_with_the_higher_term_is_the_leader() -> None:
+def test_the_node_with_the_higher_term_is_the_leader_if_two_nodes_claim_to_lead() -> None:
     assert Survey((member(1, "leader", 6), member(2, "leader", 7))).leader == member(2, "leader", 7)
 
 
-def test_the_lag_is_counted_from_the_highest_commit() -> None:
+def test_the_lag_of_a_node_is_measured_from_the_highest_commit_index_in_the_cluster() -> None:
     assert [WHOLE.lag(node) for node in WHOLE.members] == [1, 2, 3]
     assert ONE_DEAD.lag(ONE_DEAD.members[2]) is None
 
@@ -287,7 +289,9 @@ def view(others: list[dict[str, Any]] | None = None, **statuses: str | None) -> 
     ],
     ids=["nobody", "alone", "not a member", "cut apart", "disagreement", "garbage"],
 )
-def test_sightings_summarise_how_the_other_nodes_see_each_node(views: dict[str, Any], expected: dict[str, str]) -> None:
+def test_the_gossip_state_of_each_node_is_summarised_from_the_views_of_the_other_nodes(
+    views: dict[str, Any], expected: dict[str, str]
+) -> None:
     found = sightings(["n1", "n2", "n3", "n4"], views)
     assert {name: described(seen) for name, seen in found.nodes.items()} == expected
     assert not found.strangers
@@ -327,7 +331,9 @@ def test_the_versions_line_reports_which_versions_the_nodes_run(running: list[st
 
 
 @pytest.mark.parametrize(("survey", "can_lose"), [(WHOLE, 1), (ONE_DEAD, 0)])
-def test_only_the_headline_counts_a_voter_that_is_falling_behind_as_lost(survey: Survey, can_lose: int) -> None:
+def test_a_lagging_voter_lowers_the_fault_tolerance_in_the_headline_but_not_in_the_json_field(
+    survey: Survey, can_lose: int
+) -> None:
     leader, *others = survey.members
     status = structs.replace(leader.status, groups=(Replica(1, "leader", falling_behind=("n2",)),))
     shown = document(Survey((replace(leader, status=status), *others)))

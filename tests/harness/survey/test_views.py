@@ -49,7 +49,7 @@ def test_a_node_that_claims_to_lead_is_the_leader_only_if_a_majority_can_follow_
     assert survey.is_unanimous is is_unanimous
 
 
-def test_each_raft_group_is_assigned_the_node_that_claims_to_lead_its_highest_term():
+def test_the_leader_of_each_raft_group_is_the_node_that_claims_the_highest_term():
     def holding(*replicas: Replica) -> Answers:
         return Answers(NodeStatus("follower", groups=replicas))
 
@@ -88,7 +88,7 @@ def test_the_statuses_of_dkv_nodes_are_converted_into_the_samples_of_a_run():
     ]
 
 
-def test_a_sample_of_an_adapted_system_names_the_only_leader_of_its_term():
+def test_for_other_systems_a_nodes_leader_is_inferred_from_the_leader_with_the_same_term():
     samples = surveyed("leader:2 follower:2 follower:1", is_adapted=True).samples.values()
     assert [(sample.leader, sample.settled) for sample in samples] == [("n1", True), ("n1", True), ("", True)]
 
@@ -106,12 +106,16 @@ def test_a_sample_of_an_adapted_system_names_the_only_leader_of_its_term():
         (surveyed("member:0 member:0 -", is_adapted=True), False, True),
     ],
 )
-def test_recovery_is_judged_separately_for_the_last_fault_and_for_earlier_faults(survey, after_last, after_another):
+def test_the_recovery_check_is_stricter_after_the_last_fault_than_after_earlier_faults(
+    survey, after_last, after_another
+):
     assert [has_recovered(survey, ("n3",), is_last=is_last) for is_last in (True, False)] == [after_last, after_another]
 
 
 @pytest.mark.parametrize("declares_majority", [False, True])
-def test_a_standby_may_lead_alone_unless_its_adapter_declares_a_majority(declares_majority: bool) -> None:
+def test_one_node_of_two_counts_as_serving_unless_the_adapter_declares_majority_elections(
+    declares_majority: bool,
+) -> None:
     def pair(role: str) -> Survey:
         processes = [Member("n1", "", State.KILLED), Member("n2", "", State.RUNNING)]
         answers = {"n2": Answers(NodeStatus(role))}
@@ -135,7 +139,7 @@ def test_a_standby_may_lead_alone_unless_its_adapter_declares_a_majority(declare
         pytest.param(3, NodeStatus("member"), None, False, False, id="no roles"),
     ],
 )
-def test_no_quorum_for_a_sole_surviving_node_depends_on_a_declared_majority(
+def test_a_sole_survivor_is_shown_as_no_quorum_only_if_the_system_elects_by_majority(
     nodes, status, declared, has_no_quorum, is_advised
 ):
     members = [Member("n1", "", State.RUNNING), Member("n2", "", State.KILLED), Member("n3", "", State.KILLED)]

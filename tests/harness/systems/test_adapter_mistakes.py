@@ -79,7 +79,7 @@ class Follower:
     ],
 )
 @pytest.mark.slow
-def test_the_verdict_on_a_store_that_reads_only_at_its_primary_follows_its_declaration(
+def test_refused_follower_reads_are_a_violation_unless_the_adapter_declares_leader_only_reads(
     reads_at_followers: bool, bugs: tuple[str, ...], validity: str, told: str, tmp_path: Path
 ) -> None:
     def target(fake: FakeSystem) -> Target:
@@ -103,7 +103,9 @@ def test_the_verdict_on_a_store_that_reads_only_at_its_primary_follows_its_decla
         (OSError("no certificate"), "UNREACHABLE: connect raised OSError('no certificate')"),
     ],
 )
-def test_an_error_raised_in_an_adapters_connect_is_included_in_the_diagnosis(error: Exception, code: str) -> None:
+def test_an_error_from_the_adapters_connect_method_explains_why_a_node_does_not_answer(
+    error: Exception, code: str
+) -> None:
     with pytest.raises(NotApplied) as refusal:
         run(client(error).write("k", "v"))
     assert refusal.value.code == code
@@ -149,7 +151,7 @@ def test_a_run_in_which_nothing_succeeds_names_the_commonest_error() -> None:
         (lambda: {}["k"], "the testbed itself failed"),
     ],
 )
-def test_an_unexpected_exception_is_attributed_to_the_code_that_has_the_bug(
+def test_an_unexpected_exception_is_reported_as_a_bug_of_the_adapter_or_of_the_harness(
     work: Any, told: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "unfinished.py").write_text("class Store(Adapter): ...\n")
@@ -200,7 +202,7 @@ def test_the_log_line_in_which_a_node_refuses_a_setting_is_found() -> None:
     assert execution._refusal(log, ["name", "snapshot"]) == ""
 
 
-def test_settings_cause_a_warning_if_the_adapter_does_not_list_its_setting_names(
+def test_settings_cause_a_warning_if_the_adapter_cannot_check_their_names(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     commands._warn_of_unchecked("dkv_harness.systems.zookeeper:SyncReads", ["a=1"])

@@ -117,7 +117,7 @@ class Scripted(Adapter):
 @pytest.mark.slow
 @pytest.mark.asyncio
 @pytest.mark.parametrize("sidecar_crashes", [False, True])
-async def test_all_processes_of_a_node_end_when_it_is_killed_or_one_of_them_crashes(
+async def test_all_processes_of_a_node_end_after_a_kill_or_after_one_process_crashes(
     sidecar_crashes: bool, tmp_path: Path
 ) -> None:
     system = AdaptedSystem(
@@ -187,7 +187,7 @@ async def test_the_error_for_a_node_that_cannot_start_has_its_exit_code_and_outp
 @pytest.mark.parametrize(
     ("error", "raised"), [(Unsupported("only echo"), Refused), (NotApplied("no leader"), Undecided)]
 )
-async def test_starting_a_system_reports_why_it_fails_or_is_still_waiting(
+async def test_a_failing_or_slow_system_start_reports_the_reason(
     error: NotApplied, raised: type[Exception], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     class Refusing(Lingering):

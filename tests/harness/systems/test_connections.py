@@ -46,7 +46,7 @@ async def test_a_complete_http_reply_is_parsed_and_an_incomplete_one_is_a_connec
 
 
 @pytest.mark.asyncio
-async def test_a_connection_is_not_used_again_after_a_request_was_given_up() -> None:
+async def test_a_connection_is_not_reused_after_a_request_was_abandoned() -> None:
     accepted: asyncio.Queue[asyncio.StreamWriter] = asyncio.Queue()
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

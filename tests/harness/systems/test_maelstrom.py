@@ -79,7 +79,9 @@ def line(dest: object, **body: object) -> bytes:
         (line("c7"), None),
     ],
 )
-def test_a_reply_goes_to_the_node_that_was_asked(written: bytes, node: str | None) -> None:
+def test_a_reply_is_routed_by_its_message_id_to_the_node_that_is_waiting_for_it(
+    written: bytes, node: str | None
+) -> None:
     assert destination(parsed(written), ["n1", "n2"]) == node
 
 
@@ -116,7 +118,9 @@ def test_a_line_that_is_not_a_valid_message_raises_a_protocol_error(written: byt
     ("faults", "kept"),
     [("all", set()), ("partition", set()), ("all, kill", {"kill", "stop"}), ("stop", {"stop"})],
 )
-def test_faults_that_end_a_maelstrom_process_are_used_only_on_request(faults: str, kept: set[str]) -> None:
+def test_kill_and_stop_faults_are_used_on_maelstrom_programs_only_if_named_explicitly(
+    faults: str, kept: set[str]
+) -> None:
     left = set(means_of("maelstrom", None).kinds(f"{faults},pause,partition", 5, ONE_GROUP, seed=1))
     assert left & {"kill", "stop", "figure-eight", "pause", "isolate-leader"} == kept | {"pause", "isolate-leader"}
     assert "kill" in means_of("etcd", None).kinds("all", 5, ONE_GROUP, seed=1)
@@ -150,7 +154,7 @@ def test_a_correct_maelstrom_program_passes_and_a_buggy_one_does_not(
 
 
 @pytest.mark.slow
-def test_a_violation_can_be_shrunk_from_another_directory_and_shows_its_messages(tmp_path: Path) -> None:
+def test_a_failing_run_can_be_minimised_from_another_working_directory(tmp_path: Path) -> None:
     project, elsewhere = tmp_path / "project", tmp_path / "elsewhere"
     project.mkdir()
     elsewhere.mkdir()

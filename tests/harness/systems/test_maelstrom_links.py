@@ -51,13 +51,13 @@ def test_a_link_without_loss_or_reordering_delivers_each_message_once_and_in_ord
     assert carried(tmp_path, shape, gap_s) == (list(range(COUNT)), effects)
 
 
-def test_a_lost_message_never_arrives(tmp_path: Path) -> None:
+def test_a_lossy_link_counts_exactly_the_messages_that_it_drops(tmp_path: Path) -> None:
     arrived, effects = carried(tmp_path, Shape(loss=0.3), 0.001)
     assert 0 < effects == COUNT - len(arrived) < COUNT
     assert arrived == sorted(arrived)
 
 
-def test_reordering_counts_the_messages_that_were_overtaken(tmp_path: Path) -> None:
+def test_a_reordering_link_counts_the_messages_that_arrive_out_of_order(tmp_path: Path) -> None:
     arrived, effects = carried(tmp_path, Shape(reorder=0.3, jitter_s=0.05), 0.001)
     assert sorted(arrived) == list(range(COUNT))
     assert 0 < effects == sum(number < max(arrived[: place + 1]) for place, number in enumerate(arrived))

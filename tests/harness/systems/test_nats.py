@@ -19,7 +19,7 @@ def test_each_key_maps_to_a_distinct_nats_subject_token_without_wildcards(keys: 
 
 
 @pytest.mark.parametrize(("code", "outcome"), [(10071, Mismatch), (10164, Unknown), (10008, Unknown), (0, Unknown)])
-def test_a_nats_error_is_classified_as_definite_only_by_its_error_code(code: int, outcome: type[Exception]) -> None:
+def test_the_nats_error_code_decides_whether_a_request_definitely_failed(code: int, outcome: type[Exception]) -> None:
     with pytest.raises(outcome):
         nats.checked({"error": {"code": 503, "err_code": code, "description": "no"}})
 

@@ -93,7 +93,7 @@ def test_each_client_has_its_own_process_number_and_runs_one_operation_at_a_time
         assert types == [EventType.INVOKE, EventType.OK] * 20
 
 
-def test_reading_keys_at_a_node_records_each_read_and_leaves_no_key_unread() -> None:
+def test_reading_a_list_of_keys_at_one_node_records_a_read_for_each_key() -> None:
     events: list[Event] = []
 
     async def body() -> list[str]:
@@ -106,7 +106,9 @@ def test_reading_keys_at_a_node_records_each_read_and_leaves_no_key_unread() -> 
 
 
 @pytest.mark.parametrize(("broken", "unread"), [("", ""), ("a", "a"), ("d", "def")])
-def test_final_reads_continue_past_their_deadline_while_the_node_answers(broken: str, unread: str) -> None:
+def test_the_reads_at_the_end_of_a_run_continue_past_the_deadline_while_the_node_answers(
+    broken: str, unread: str
+) -> None:
     class Partly(Slow):
         async def read(self, key: str) -> Version:
             if key == broken:
@@ -180,7 +182,7 @@ def test_an_acknowledged_write_wakes_every_waiter_once() -> None:
 
 
 @pytest.mark.parametrize("end", [None, NotApplied("NO_LEADER"), Unknown("TIMEOUT")])
-def test_press_sends_the_requested_number_and_size_of_writes_despite_errors(end: Exception | None) -> None:
+def test_a_write_burst_sends_the_requested_number_and_size_of_writes_despite_errors(end: Exception | None) -> None:
     sent: list[tuple[str, str]] = []
     closed: list[float] = []
 

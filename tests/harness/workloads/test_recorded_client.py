@@ -88,7 +88,7 @@ def test_a_client_gets_a_new_process_number_after_an_unknown_outcome(monkeypatch
         (None, True, "the test took `cluster.addresses`"),
     ],
 )
-def test_an_unrecorded_writer_is_suspected_if_no_recorded_write_explains_a_read(
+def test_a_read_of_an_unknown_value_adds_a_hint_about_a_writer_outside_the_recording(
     read: str | None, addresses_known: bool, why: str
 ) -> None:
     here = Recording()
@@ -102,7 +102,7 @@ def test_an_unrecorded_writer_is_suspected_if_no_recorded_write_explains_a_read(
 
 
 @pytest.mark.parametrize("make", [RecordedClient.client, RecordedClient.async_client])
-def test_a_recorded_client_spreads_reads_over_all_nodes_despite_the_read_here_header(make) -> None:
+def test_a_recorded_client_spreads_reads_over_all_nodes_even_if_one_node_asks_for_them(make) -> None:
     nodes = make(Recording(), ["host:1", "host:2", "host:3"], 5)._session.nodes
     nodes.hear_invitation("host:1", {"x-dkv-read-here": "1"}, 0.0)
     assert len({nodes.choose(0.0, at_leader=False, may_be_invited=True) for _ in range(3)}) == 3

@@ -91,7 +91,7 @@ def test_a_server_that_never_replies_causes_a_timeout_and_a_closed_connection() 
 
 
 @pytest.mark.slow
-def test_each_request_has_the_whole_timeout() -> None:
+def test_the_timeout_restarts_for_each_request_on_a_connection() -> None:
     with serving(answering(*[OK] * 32, after_s=0.1), timeout_s=3) as made:
         assert {code(made) for _ in range(32)} == {None}
 
@@ -111,7 +111,7 @@ def test_the_timeout_of_a_later_request_counts_from_when_that_request_was_sent(i
         assert time.perf_counter() - began_s >= 1
 
 
-def test_an_idle_connection_that_was_closed_does_not_keep_the_loop_busy() -> None:
+def test_an_idle_connection_closed_by_the_server_does_not_keep_the_event_loop_busy() -> None:
     closed = threading.Event()
     with serving(lambda stream: (answering(OK)(stream), stream.close(), closed.set())) as made:
         assert code(made) is None
@@ -126,6 +126,6 @@ def test_a_read_is_retried_once_if_a_reused_connection_closes_before_the_reply()
     assert statuses == [200, 200, 0, 0]
 
 
-def test_a_write_is_never_sent_again() -> None:
+def test_a_write_is_not_retried_if_the_connection_closes_before_the_reply() -> None:
     with serving(answering(OK, b""), answering(OK)) as made:
         assert [code(made) for _ in range(3)] == [None, "UNKNOWN_OUTCOME", None]

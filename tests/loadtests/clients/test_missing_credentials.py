@@ -19,5 +19,5 @@ from dkv_harness.load.clients.replies import Response
     ],
     ids=["token", "CA", "an application", "another failure", "a KvUser", "no HTTP"],
 )
-def test_is_cause_recognises_failures_that_are_due_to_missing_credentials(response, url, expected):
+def test_failures_caused_by_missing_credentials_are_recognised(response, url, expected):
     assert is_cause(Exception("failed"), response, url, ["127.0.0.1:1"]) is expected

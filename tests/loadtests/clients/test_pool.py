@@ -44,7 +44,7 @@ def test_the_pool_keeps_its_peak_number_of_connections_until_the_last_user_leave
     assert opened == []
 
 
-def test_connections_are_opened_in_advance_in_proportion_to_each_nodes_share(opened):
+def test_connections_are_opened_in_advance_in_proportion_to_each_nodes_share_of_the_load(opened):
     shared = pool.Pool(None, {}, 1)
     for _ in range(8):
         shared.join()
@@ -54,5 +54,5 @@ def test_connections_are_opened_in_advance_in_proportion_to_each_nodes_share(ope
     assert sorted(opened) == ["follower"] * 2 + ["leader"] * 8
 
 
-def test_the_request_that_opens_a_connection_in_advance_uses_the_nodes_fast_path():
+def test_the_warm_up_request_of_a_connection_is_accepted_by_the_nodes_fast_http_parser():
     assert Heads().read(f"GET {pool.OPENING_PATH} HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n".encode())

@@ -23,7 +23,7 @@ def client():
 @pytest.mark.parametrize(
     ("files", "is_served", "expected"), [(10_000, True, [1, 33, 65, 90]), (64, True, [1, 8]), (10_000, False, [1])]
 )
-def test_connections_are_opened_in_steps_within_the_file_limit_while_the_cluster_serves(
+def test_connections_are_opened_gradually_and_stay_within_the_open_file_limit(
     client, monkeypatch, files, is_served, expected
 ):
     counts = set()
@@ -48,7 +48,7 @@ def test_running_out_of_file_descriptors_has_its_own_error_code(client, monkeypa
 @pytest.mark.parametrize(
     ("has_tls", "expects_failover", "gets"), [(True, True, 12), (True, False, 4), (False, True, 4)]
 )
-def test_tls_connections_open_to_every_node_before_a_failover(has_tls, expects_failover, gets):
+def test_tls_connections_to_all_nodes_are_opened_in_advance(has_tls, expects_failover, gets):
     access = Access(tls=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)) if has_tls else OPEN
     nodes = [f"127.0.0.1:{port}" for port in (1, 2, 3)]
     with closing(PythonClient(nodes, access, 1, Mock(), is_async=False, expects_failover=expects_failover)) as client:

@@ -37,21 +37,21 @@ def grown(workload: str, loaded: int, inserts: int, zipf: Zipf | None = None) ->
     return records, there
 
 
-def test_zeta_matches_the_direct_sum_and_the_constant_of_ycsb() -> None:
+def test_the_zeta_function_matches_a_direct_sum_and_the_ycsb_constant() -> None:
     for count in (1, 2, 50, 51, 5_000):
         assert zipfian.zeta(count) == pytest.approx(sum(rank**-0.99 for rank in range(1, count + 1)), rel=1e-7)
     assert zipfian.zeta(zipfian.SCRAMBLED_RANKS) == pytest.approx(26.469028, rel=1e-7)
 
 
 @pytest.mark.parametrize(("zipf", "share"), [(None, 0.13), (Zipf(1_000, 0.9), 0.31), (Zipf(1_000, 0), 0.02)])
-def test_the_ten_most_popular_of_a_thousand_records_get_their_expected_share(zipf: Zipf | None, share: float) -> None:
+def test_the_ten_most_popular_records_get_the_expected_share_of_requests(zipf: Zipf | None, share: float) -> None:
     counts = drawn(grown("ycsb-a", 1_000, 0, zipf)[0])
     assert sum(count for _, count in counts.most_common(10)) / counts.total() == pytest.approx(share, abs=0.015)
 
 
 @pytest.mark.parametrize(("loaded", "inserts"), [(1, 0), (2, 0), (3, 20)])
 @pytest.mark.parametrize("workload", ["ycsb-d", "ycsb-e"])
-def test_every_existing_record_is_chosen_and_no_other(workload: str, loaded: int, inserts: int) -> None:
+def test_random_key_choice_covers_exactly_the_existing_records(workload: str, loaded: int, inserts: int) -> None:
     records, there = grown(workload, loaded, inserts)
     assert set(drawn(records, 2_000)) == set(there)
 
@@ -62,7 +62,7 @@ def test_ycsb_workload_d_reads_the_newest_keys_most_often(zipf: Zipf | None) -> 
     assert [name for name, _ in drawn(records).most_common(3)] == there[:-4:-1]
 
 
-def test_inserted_keys_sort_among_the_loaded_keys_and_a_scan_starts_at_the_chosen_key() -> None:
+def test_inserted_keys_are_interleaved_with_the_preloaded_keys_in_sort_order() -> None:
     _, there = grown("ycsb-e", 100, 200)
     assert {name[:12] for name in there[100:]} == {name[:12] for name in there[:100]}
     for chosen in there:

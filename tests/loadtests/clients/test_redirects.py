@@ -44,7 +44,7 @@ def found(monkeypatch):
     ],
     ids=["listed", "listed first", "unlisted", "no name", "unreachable", "another node's address"],
 )
-def test_a_leader_is_resolved_to_a_reachable_address_by_a_background_search(found, answering, at_first, after_search):
+def test_a_reachable_address_of_the_leader_is_looked_up_in_the_background(found, answering, at_first, after_search):
     addresses = found(answering)
     assert addresses.address_of(LEADER) == at_first
     gevent.idle()
@@ -58,7 +58,7 @@ def test_a_reachable_leader_is_known_before_the_first_redirect(found, monkeypatc
     assert addresses.address_of(LEADER) == ADVERTISED
 
 
-def test_a_listed_load_balancer_is_not_taken_for_the_leader(found):
+def test_a_load_balancer_in_the_host_list_is_not_mistaken_for_the_leader(found):
     addresses = found({A: "n1", B: "n2", ADVERTISED: "n2"})
     addresses.note_redirect(A, LEADER)
     assert addresses.address_of(LEADER) == B
@@ -68,7 +68,7 @@ def test_a_listed_load_balancer_is_not_taken_for_the_leader(found):
     assert addresses.address_of(LEADER) == ADVERTISED
 
 
-def test_the_translated_slot_table_keeps_only_reachable_leaders(found):
+def test_the_routing_table_keeps_only_group_leaders_with_a_reachable_address(found):
     leaders = [{"id": "n2", "rest": ADVERTISED}, {"id": "n3", "rest": "127.0.0.1:4"}, None]
     table = json.dumps({"version": 7, "groups": [{"leader": leader} for leader in leaders]}).encode()
     translated = json.loads(found({A: "n1", B: "n2"}).translated(table))

@@ -87,7 +87,7 @@ def test_replies_to_reads_that_found_no_key_are_recognised(status: int, body: by
 
 
 @pytest.mark.parametrize("header", [b"", b"X-DKV-Read-Here: 1\r\n"])
-def test_the_read_here_header_is_recognised_in_the_headers_but_not_in_the_body(header: bytes) -> None:
+def test_the_read_redirection_header_is_ignored_if_it_appears_in_the_reply_body(header: bytes) -> None:
     body = b"\r\nX-DKV-Read-Here: 1"
     head = b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: %d\r\n" % len(body)
     assert usual_reply(head + header + b"\r\n" + body).invites is bool(header)

@@ -68,7 +68,7 @@ def test_the_token_of_the_testbed_goes_to_no_other_host(tmp_path: Path) -> None:
     assert find_access("127.0.0.1:1", str(tmp_path), {}).token is None
 
 
-def test_a_token_file_is_read_as_the_commands_read_it(tmp_path: Path) -> None:
+def test_only_the_first_line_of_a_token_file_is_used_as_the_token(tmp_path: Path) -> None:
     (tmp_path / "token").write_text("new\r\nold\r\n", "utf-8-sig")
     assert find_access("127.0.0.1:30001", None, {"DKV_TOKEN_FILE": str(tmp_path / "token")}).token == "new"
 
@@ -85,7 +85,7 @@ def running(tmp_path: Path) -> Iterator[Path]:
     os.close(lock)
 
 
-def test_the_target_comes_from_the_host_flag_then_the_run_directory_then_dkv_nodes(
+def test_the_host_flag_overrides_the_run_directory_which_overrides_the_dkv_nodes_variable(
     running: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     environ = {"DKV_NODES": "127.0.0.1:3 127.0.0.1:4"}
@@ -118,7 +118,7 @@ def test_a_worker_sends_the_testbeds_token_only_to_the_testbeds_nodes(
 
 
 @pytest.mark.parametrize(("own", "first"), [("n1", "10.0.0.1:1"), ("another", "localhost:1"), (None, "localhost:1")])
-def test_each_node_is_listed_once_by_its_advertised_address_if_that_reaches_it(
+def test_a_node_is_listed_once_under_its_advertised_address_if_that_address_is_reachable(
     own: str | None, first: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def get(_: Access, address: str, *__: object) -> dict[str, object]:
@@ -146,7 +146,7 @@ def test_a_joining_node_receives_load_only_once_it_is_a_voter() -> None:
         ("127.0.0.1:30001/dkv", False),
     ],
 )
-def test_a_host_that_is_no_member_is_used_as_given(
+def test_a_host_that_is_not_a_cluster_member_is_treated_as_a_load_balancer(
     host: str, is_member: bool, running: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     members = ("127.0.0.1:30001", "127.0.0.1:30002")

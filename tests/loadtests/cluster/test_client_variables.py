@@ -17,7 +17,7 @@ def secured(tmp_path):
     return run_dir
 
 
-def test_only_unset_environment_variables_are_set_and_later_removed(secured):
+def test_client_variables_never_overwrite_existing_ones_and_are_removed_afterwards(secured):
     environ = {"DKV_TOKEN_FILE": "mine"}
     variables = ClientVariables(environ)
     variables.provide(NODES, secured)
@@ -26,7 +26,7 @@ def test_only_unset_environment_variables_are_set_and_later_removed(secured):
     assert environ == {"DKV_TOKEN_FILE": "mine"}
 
 
-def test_testbed_credentials_are_not_set_if_the_user_has_set_dkv_nodes(secured):
+def test_testbed_credentials_are_not_exported_if_the_user_has_set_the_dkv_nodes_variable(secured):
     environ = {"DKV_NODES": "127.0.0.1:31001"}
     ClientVariables(environ).provide(NODES, secured)
     assert environ == {"DKV_NODES": "127.0.0.1:31001"}
@@ -36,5 +36,5 @@ def test_testbed_credentials_are_not_set_if_the_user_has_set_dkv_nodes(secured):
     ("named", "is_warned"),
     [("", False), ("localhost:30002", False), ("127.0.0.1:30009,127.0.0.1:30001", False), ("127.0.0.1:31001", True)],
 )
-def test_dkv_nodes_causes_a_warning_only_if_it_names_another_cluster(named, is_warned):
+def test_the_dkv_nodes_variable_causes_a_warning_only_if_it_names_another_cluster(named, is_warned):
     assert bool(ClientVariables({"DKV_NODES": named}).warning(Target(NODES, OPEN, "--host"))) is is_warned

@@ -66,7 +66,7 @@ def test_all_nodes_are_queried_at_every_poll_until_the_cluster_is_stable(
     assert full_polls_in(2) == (1 if disturbance == "nothing" else 8)
 
 
-def test_conditions_of_nodes_outside_the_testbed_are_derived_from_their_status(conditions, monkeypatch):
+def test_the_state_of_nodes_outside_the_testbed_is_derived_from_their_status_replies(conditions, monkeypatch):
     bodies = {
         "a:1": {"role": "leader", "term": 3, "voters": ["n1", "n2"]},
         "b:1": {"role": "leader", "term": 4, "voters": ["n2", "n3"], "troubles": [{"code": "lag", "message": ""}]},
@@ -120,7 +120,9 @@ def test_the_headline_is_computed_for_nodes_that_are_known_only_by_address(
         ("n9", {"role": "x"}, False),
     ],
 )
-def test_a_node_has_started_once_it_answers_with_a_role(conditions, monkeypatch, tmp_path, node, body, answers):
+def test_a_node_counts_as_started_once_its_status_reply_has_a_role(
+    conditions, monkeypatch, tmp_path, node, body, answers
+):
     monkeypatch.setattr(conditions.security, "credentials", lambda _: ANONYMOUS)
     monkeypatch.setattr(conditions, "exchange", lambda *_, **__: Reply(200, body))
     poller = conditions.ClusterPoller(RunDir(tmp_path))

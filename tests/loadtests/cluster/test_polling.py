@@ -18,7 +18,7 @@ def polling(monkeypatch):
     return polling
 
 
-def test_a_running_poll_finishes_after_its_poller_is_killed_but_records_nothing(polling):
+def test_a_poll_in_progress_records_nothing_after_the_poller_is_killed(polling):
     begun, killed, ended = Event(), Event(), Event()
     timeline = Mock()
 
@@ -41,7 +41,7 @@ def test_the_error_of_a_poll_reaches_its_caller(polling):
 
 
 @pytest.mark.parametrize("state", ["killed", "dead", "paused"])
-def test_an_outdated_poll_does_not_show_a_node_hit_by_a_fault_as_the_leader(polling, state):
+def test_a_killed_or_paused_node_is_not_shown_as_leader_because_of_an_outdated_poll(polling, state):
     leads, harmed = Condition.of("n1", LEADS), Condition.of("n1", state)
     polls, noted, tasks = Queue(), Queue(), Group()
     cluster = Mock(poll=polls.get, harmed=list, is_calm=lambda: False)
@@ -69,7 +69,7 @@ def test_an_outdated_poll_does_not_show_a_node_hit_by_a_fault_as_the_leader(poll
 
 @pytest.mark.parametrize("state", [STARTING, "stopped"])
 @pytest.mark.parametrize("answers", [True, False])
-def test_an_outdated_poll_does_not_show_a_restarted_node_as_down_while_the_next_stops(polling, state, answers):
+def test_a_restarted_node_is_not_shown_as_down_because_of_an_outdated_poll(polling, state, answers):
     absent, stopping = Condition.of("n1", state), Condition("n2 stopping")
     polls, noted, tasks = Queue(), Queue(), Group()
     cluster = Mock(poll=polls.get, harmed=list, is_calm=lambda: False, answers={"n1": answers}.get)

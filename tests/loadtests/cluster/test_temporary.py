@@ -9,7 +9,7 @@ from dkv_harness.survey.survey import Member, State, Survey
 @pytest.mark.parametrize(
     ("voters", "code", "is_ready"), [("n1 n2", NO_VOTE, False), ("n1", "lag", False), ("n1 n2", "lag", True)]
 )
-def test_a_cluster_is_ready_only_when_both_leader_and_node_know_that_the_node_votes(
+def test_a_cluster_is_ready_only_when_each_node_and_the_leader_agree_that_it_is_a_voter(
     voters: str, code: str, is_ready: bool
 ) -> None:
     statuses = {

@@ -16,7 +16,7 @@ def test_only_data_requests_count_as_client_traffic() -> None:
     [([5, 5], True), ([5, 6, 6], False), ([5, None, 0], True), ([5, 0, 5], False), ([5, 2], False), ([None], False)],
     ids=["idle", "used", "restarted", "restarted and used", "restarted unseen", "unknown"],
 )
-def test_traffic_is_absent_only_while_no_count_grows(polls: list, is_absent: bool) -> None:
+def test_a_cluster_counts_as_unused_only_if_no_request_counter_has_grown(polls: list, is_absent: bool) -> None:
     first, *later = ({} if count is None else {"n1": count} for count in polls)
     traffic = Traffic(first)
     for served in later:

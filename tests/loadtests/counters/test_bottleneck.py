@@ -43,11 +43,11 @@ def test_the_bottleneck_line_names_the_limiting_component_and_the_flag_to_use(us
         (2, 1, "the users' number: "),
     ],
 )
-def test_a_cluster_that_does_not_serve_is_the_bottleneck_even_for_one_user(succeeded, failed, told):
+def test_the_cluster_is_named_as_the_bottleneck_if_most_requests_fail_or_get_no_answer(succeeded, failed, told):
     assert line(1, 0.99, 0.1, succeeded=succeeded, failed=failed).startswith(told)
 
 
-def test_the_bottleneck_line_for_an_application_does_not_suggest_find_limit():
+def test_the_bottleneck_message_for_an_application_does_not_suggest_the_find_limit_flag():
     assert line(50, 45, 0.1, False).startswith("the application: 50 users")
     assert not any("--dkv-find-limit" in line(50, in_flight, share, False) for in_flight in (1, 45) for share in (0, 1))
 
@@ -62,5 +62,5 @@ def test_the_bottleneck_line_for_an_application_does_not_suggest_find_limit():
         (20, {"waiting": 0.2, "machine": 0.99}, "the users' number and pauses"),
     ],
 )
-def test_a_load_generator_using_half_a_core_may_be_diagnosed_as_short_of_cpu(in_flight, conditions, told):
+def test_a_load_generator_waiting_for_cpu_is_diagnosed_even_if_it_uses_only_half_a_core(in_flight, conditions, told):
     assert line(256, in_flight, 0.5, **conditions).startswith(told)

@@ -92,18 +92,18 @@ def test_aggregated_requests_give_the_same_rows_and_warnings_as_individual_ones(
     assert_same(list(drawn(seed)), "stall<1s,pay.stall<4500ms,events.failures=0")
 
 
-def test_sparse_requests_still_cause_a_warning_after_aggregation():
+def test_long_gaps_between_requests_still_cause_a_warning_after_aggregation():
     requests = [each for each in steady() if not 25 < each.began_s < 28]
     assert "too sparse, up to 2.99 s apart" in assert_same(requests, "stall<1s").warnings[0]
 
 
-def test_an_outage_longer_than_the_retention_of_requests_is_measured_in_full():
+def test_an_outage_is_measured_in_full_even_if_it_outlasts_the_stored_individual_requests():
     requests = [each._replace(code="BUSY") if 15 <= each.began_s < 45 else each for each in steady()]
     row = assert_same(requests, "stall<1s").costs[1]
     assert (row.stall_ms, row.recovery_ms) == (pytest.approx(30_010), math.inf)
 
 
-def test_a_statistics_reset_drops_only_the_rows_outside_event_windows():
+def test_aggregated_and_individual_requests_give_the_same_results_after_a_statistics_reset():
     assert_same(steady(), "stall<1s", each_second=lambda ledger, second: second == 56 and ledger.cut())
 
 
@@ -132,20 +132,20 @@ def test_only_the_longest_pauses_of_a_stream_are_kept():
         pytest.param([WINDOWS[2]], [Request(22, 30, False, "", route=LOOK)], id="a request is reported late"),
     ],
 )
-def test_requirement_on_discarded_requests_never_holds(known, late):
+def test_a_requirement_fails_if_the_requests_needed_to_check_it_were_discarded(known, late):
     _, verdict = played(steady() + late, "1.stall<1m,2.stall<1m,stall<1m", windows=[*WINDOWS[:2], *known, WINDOWS[3]])
     assert [finding.held for finding in verdict.findings] == [True, False, False]
     assert "requests of event 2 were discarded" in verdict.missed[0]
 
 
-def test_only_recent_requests_are_kept():
+def test_only_recent_requests_are_stored_individually_and_older_ones_are_aggregated():
     kept = []
     ledger, _ = played(steady(), "", each_second=lambda ledger, _: kept.append(ledger.requests_around(0, math.inf)))
     assert 10 * SETTLE_S <= max(map(len, kept)) <= 10 * (SETTLE_S + 2)
     assert ledger.folded.successes.during(range(END_S), LOOK).total() == 10 * END_S
 
 
-def test_compressed_timeline_seconds_keep_their_latencies():
+def test_compressing_old_seconds_of_the_timeline_preserves_their_latencies():
     rng = Random(1)
     compressed, plain = Timeline(), Timeline()
     seconds = range(2 * UNCOMPRESSED_S)

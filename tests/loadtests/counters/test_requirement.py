@@ -94,7 +94,7 @@ def test_a_malformed_or_unsatisfiable_requirement_is_refused(text: str, told: st
         ("failures<1%,max<1ms", 0, 1),
     ],
 )
-def test_failed_requests_fail_the_run_unless_a_term_or_the_exit_code_option_allows_them(
+def test_failed_requests_fail_the_run_unless_a_requirement_or_an_option_allows_them(
     text: str, on_error: int, code: int
 ) -> None:
     verdict = verdict_of(Plan(terms=parse_requirement(text)), measured(), code_on_error=on_error)

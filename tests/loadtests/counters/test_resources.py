@@ -22,7 +22,7 @@ def fsyncs(*readings):
 @pytest.mark.parametrize(
     ("from_s", "to_s", "mean"), [(0, 2, 1), (2, 4, 5), (1, 3, 4), (-9, 9, 4), (4, 9, None), (-9, 0, None)]
 )
-def test_mean_weighs_intervals_by_their_counts(from_s, to_s, mean):
+def test_the_mean_over_several_intervals_is_weighted_by_their_sample_counts(from_s, to_s, mean):
     assert fsyncs((0, 100, 7), (2, 110, 17), (4, 260, 47))(from_s, to_s) == mean
 
 
@@ -31,7 +31,7 @@ def test_an_interval_in_which_the_counters_restarted_has_no_mean():
     assert (mean(1, 2), mean(0, 3)) == (None, 2)
 
 
-def test_long_test_keeps_its_overall_mean():
+def test_the_overall_mean_stays_correct_when_a_long_test_exceeds_the_limit_of_data_points():
     end_s = 3 * POINTS_MAX
     assert fsyncs(*((at_s, at_s**2, at_s) for at_s in range(end_s + 1)))(0, end_s) == end_s
 
@@ -72,7 +72,7 @@ def test_the_cpu_time_of_a_child_process_is_not_attributed_to_other_programs(mon
     assert before_s - others_s() > 0.25
 
 
-def test_the_nodes_of_a_supervisor_that_has_ended_do_not_count_as_other_programs(monkeypatch):
+def test_cpu_time_of_nodes_does_not_count_as_other_programs_after_their_supervisor_exits(monkeypatch):
     machine = usage.Machine(object(), knows_all=True)
     resources = Resources()
     for now_s, supervisor, busy_s, own_s in [(1, -1, 50, 50), (2, -1, 51, 51), (3, -2, 52, 1), (4, -2, 53, 2)]:

@@ -3,7 +3,7 @@
 from dkv_harness.load.counters.shares import Shares
 
 
-def test_the_master_shows_each_nodes_share_of_the_load_and_how_it_shifted() -> None:
+def test_the_master_shows_each_nodes_share_of_requests_overall_and_over_time() -> None:
     master, worker = Shares(), Shares()
     for second in range(10):
         worker.answered("a", second)

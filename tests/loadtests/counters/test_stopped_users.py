@@ -15,7 +15,7 @@ from dkv_harness.load.counters.stopped_users import StoppedUsers
         ([9, 2, 9, 9, 9], [9, 2, 3, 4, 5], 0),
     ],
 )
-def test_only_users_that_ran_and_stay_missing_count_as_stopped(targets, running, stopped) -> None:
+def test_users_count_as_stopped_only_if_they_had_started_and_do_not_come_back(targets, running, stopped) -> None:
     users = StoppedUsers()
     for now_s, counts in enumerate(zip(targets, running, strict=True)):
         users.note(now_s, *counts)

@@ -24,7 +24,7 @@ def with_faults_at(*seconds: int) -> Timeline:
     return timeline
 
 
-def test_a_fault_span_ends_at_the_first_poll_without_it_and_a_recurrence_is_a_new_span() -> None:
+def test_a_fault_that_disappears_and_returns_is_recorded_as_two_periods() -> None:
     assert with_faults_at(101, 102, 108, 109).spans == [Span(KILLED, 101, 103), Span(KILLED, 108, 109)]
 
 

@@ -46,7 +46,7 @@ RESTART = [Act(verb, ("n2",), at_s, at_s, "restart any", 9, HAND) for verb, at_s
         ),
     ],
 )
-def test_an_unlisted_event_gets_its_own_row_after_the_row_of_a_quiet_window(seen: Seen, rows: list) -> None:
+def test_a_manual_event_gets_its_own_row_after_a_baseline_row(seen: Seen, rows: list) -> None:
     quiet, *found = windows(seen, [], 0, 60, 4)
     assert (quiet.command, quiet.from_s + 4, quiet.to_s) == ("quiet", rows[0][1], rows[0][1])
     assert [(each.title, each.from_s, each.to_s) for each in found] == rows
@@ -59,11 +59,11 @@ def test_a_fault_that_was_present_from_the_start_is_not_an_event() -> None:
 LISTED = [EventWindow("quiet", 1, 1, 5), EventWindow("throttle n2 1%", 5, 5.25, 30, done_s=5.3)]
 
 
-def test_a_manual_event_ends_the_window_of_a_listed_event_and_gets_the_remaining_time() -> None:
+def test_a_manual_event_cuts_short_the_measuring_window_of_a_scheduled_event() -> None:
     found = windows(Seen(acts=[act("throttle n2", 5.25, LIST), act("kill n3", 6)], listed_by=LIST), LISTED, 1, 40, 4)
     assert [(each.command, each.to_s) for each in found[1:]] == [("throttle n2 1%", 5.75), ("kill n3, by hand", 30)]
 
 
-def test_late_effects_of_a_listed_fault_get_no_row_of_their_own() -> None:
+def test_late_effects_of_a_scheduled_fault_are_not_reported_as_separate_events() -> None:
     polled = spans(("n2", SILENT, 15, 20), ("n3", "leads", 18, 60), ("n2", "paused", 25, 25.1))
     assert windows(Seen(polled, [act("throttle n2", 5.25, LIST)], listed_by=LIST), LISTED, 1, 30, 4) == LISTED

@@ -53,7 +53,9 @@ def test_the_load_continues_after_the_last_event_until_open_requests_succeed_or_
     ("strained", "lowerings", "rates", "has_events"),
     [(0, 0, [500], True), (1, 0, [500, 500], True), (2, 0, [500, 500], False), (2, 3, [500, 500, 200], True)],
 )
-def test_an_overloaded_quiet_window_is_repeated_once(monkeypatch, strained, lowerings, rates, has_events) -> None:
+def test_the_baseline_measurement_is_repeated_once_if_it_was_overloaded(
+    monkeypatch, strained, lowerings, rates, has_events
+) -> None:
     monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
     from dkv_harness.load.events import course
 

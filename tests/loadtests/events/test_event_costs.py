@@ -63,7 +63,7 @@ def test_a_stall_has_the_same_measured_length_whether_writes_wait_or_fail(write:
     ("after", "stall_ms", "recovery_ms"),
     [(USUAL, 2, 0), ((0.03, ""), 30, math.inf), ((0.001, "BUSY"), math.inf, math.inf)],
 )
-def test_a_permanent_change_after_an_event_is_reflected_in_its_stall_and_recovery(
+def test_a_permanent_slowdown_or_outage_after_an_event_is_shown_as_never_recovered(
     after: tuple[float, str], stall_ms: float, recovery_ms: float
 ) -> None:
     event = rows(lambda at_s: after if at_s >= 5 else USUAL)[1]
@@ -114,7 +114,9 @@ def test_a_window_without_writes_has_no_write_stall() -> None:
     ("required", "held"),
     [("stall<9s", False), ("events.failures<1%", False), ("events.failures<3%", True), ("1.failures<50", False)],
 )
-def test_failures_before_the_first_event_need_a_term_that_allows_them(required: str, held: bool) -> None:
+def test_failures_before_the_first_event_fail_the_test_unless_a_requirement_allows_them(
+    required: str, held: bool
+) -> None:
     assert verdict(required, measured(lambda at_s: (0.001, "TOO_LARGE") if 1 <= at_s < 1.2 else USUAL)).held is held
 
 
@@ -125,7 +127,7 @@ def with_one_failure(step: int, *more: EventWindow) -> Measured:
     return requests, windows
 
 
-def test_each_request_is_in_one_row_even_if_its_event_did_not_happen() -> None:
+def test_each_request_is_counted_in_exactly_one_row_even_if_an_event_did_not_happen() -> None:
     table = verdict("stall<1s", with_one_failure(0, EventWindow("add", 9, 9, 9.5, "no room"))).costs
     counts = [(row.command, row.requests) for _, row in numbered(table)]
     assert counts == [("warm-up", 10), ("quiet", 30), ("kill leader", 50), ("add", 0), ("rest", 10)]
@@ -170,7 +172,7 @@ def test_generator_delays_are_not_subtracted_from_a_stall_if_they_affect_most_re
     assert "delayed most requests" in list(lines([row]))[-1]
 
 
-def test_long_titles_and_codes_fit_120_columns() -> None:
+def test_the_event_table_fits_120_columns_even_with_long_titles_and_error_codes() -> None:
     long = EventWindow("roll all", 9, 9, 10, nodes=tuple(f"n{number}" for number in range(1, 30, 2)))
     shown = list(lines(rows(lambda at_s: (12.5, f"CODE_{round(at_s * 100) % 20}"), long), -3_000))
     assert max(map(len, shown)) <= 120

@@ -9,11 +9,11 @@ from dkv_harness.experiment.event_list import Event, check_names, left_out, pars
 from dkv_harness.load.options import flags
 
 
-def test_the_event_list_all_expands_to_churn_followed_by_slow() -> None:
+def test_the_preset_all_expands_to_the_presets_churn_and_slow() -> None:
     assert parse_events("all") == parse_events("churn; slow")
 
 
-def test_an_event_file_with_comments_and_times_is_parsed_and_survives_formatting(tmp_path: Path) -> None:
+def test_an_event_file_with_comments_and_times_is_parsed_and_can_be_formatted_back(tmp_path: Path) -> None:
     (tmp_path / "list").write_text(
         "\ufeff# first\r\nat 10s  kill n1,leader:2 ; add\n\nat 1.5m slow n1 any 5ms # last\n"
     )
@@ -56,7 +56,7 @@ def test_a_list_of_a_thousand_events_over_five_hours_is_accepted_at_a_high_rate(
     assert len(flags.plan_of(flags.completed(options)).events) == 1_000
 
 
-def test_an_event_may_name_only_nodes_that_exist_or_were_added_earlier() -> None:
+def test_an_event_that_names_a_node_before_it_exists_is_refused() -> None:
     check_names(parse_events("kill n1; add; kill n2"), ["n1"])
     with pytest.raises(ValueError, match="there is no n2, only n1"):
         check_names(parse_events("partition n1/n2; add"), ["n1"])
@@ -90,6 +90,8 @@ def test_flags_that_conflict_with_an_event_list_are_refused(options: dict[str, o
         ("at 5s pause n1; at 6s resume n1", False),
     ],
 )
-def test_only_a_timed_signal_event_may_run_before_an_earlier_timed_event_has_finished(text: str, does: bool) -> None:
+def test_only_a_signal_event_with_a_later_start_time_can_overlap_an_unfinished_timed_event(
+    text: str, does: bool
+) -> None:
     earlier, later = parse_events(text)
     assert overtakes(later, earlier) is does

@@ -57,7 +57,9 @@ def lengthening_of(ledger: Ledger) -> Lengthening:
         (refusing(5.25, math.inf, every=2), [], 28),
     ],
 )
-def test_a_window_lasts_until_its_disturbance_ends_or_the_next_event_comes(answer, later, ends_s, asked_s) -> None:
+def test_an_event_window_is_extended_until_the_outage_ends_or_the_next_event_begins(
+    answer, later, ends_s, asked_s
+) -> None:
     lengthening = lengthening_of(ledger := Ledger(0))
     for now_s in played(ledger, answer, *asked_s):
         begun = [window for window in later if window.from_s < now_s]
@@ -67,14 +69,16 @@ def test_a_window_lasts_until_its_disturbance_ends_or_the_next_event_comes(answe
 
 
 @pytest.mark.parametrize(("to_s", "later", "recovery_ms"), [(14.5, [], 9_210), (22, [START], math.inf)])
-def test_a_lengthened_row_has_no_recovery_only_if_the_next_event_ends_its_outage(to_s, later, recovery_ms) -> None:
+def test_an_event_is_shown_as_never_recovered_if_its_outage_lasts_until_the_next_event(
+    to_s, later, recovery_ms
+) -> None:
     [now_s] = played(ledger := Ledger(0), refusing(5.25, to_s), 30)
     quiet, kill, *_ = table.rows(ledger, [], lengthening_of(ledger).windows([QUIET, KILL, *later], now_s))
     assert kill.recovery_ms == pytest.approx(recovery_ms)
     assert not quiet.outside[REST].failures
 
 
-def test_a_window_stays_lengthened_after_its_requests_were_folded() -> None:
+def test_an_extended_event_window_keeps_its_length_after_its_requests_are_aggregated() -> None:
     ledger = Ledger(0)
     running = RunningTable(ledger)
     lengthening = Lengthening(ledger.requests_since, lambda quiet: running.finished_row(quiet).normal)
@@ -91,7 +95,7 @@ def ledger_failures(ledger: Ledger) -> dict[str, int]:
 
 
 @pytest.mark.parametrize("answer", [refusing(5.25, 25.25), hanging(5.25, 25.25)], ids=["refusals", "a hang"])
-def test_the_running_table_has_every_failure_and_a_stall_that_grows_until_it_ends(answer) -> None:
+def test_the_live_event_table_shows_all_failures_and_the_growing_stall_during_an_outage(answer) -> None:
     running = RunningTable(ledger := Ledger(0))
     for now_s in played(ledger, answer, *range(10, 41, 2)):
         rows = running.rows([QUIET, KILL], now_s)
@@ -100,7 +104,7 @@ def test_the_running_table_has_every_failure_and_a_stall_that_grows_until_it_end
         assert rows[1].is_unfinished is (now_s < 27)
 
 
-def test_the_first_screen_has_the_latest_events_stall_and_failures_and_a_link() -> None:
+def test_the_top_of_the_page_shows_the_stall_and_failures_of_the_latest_event() -> None:
     [now_s] = played(ledger := Ledger(0), refusing(5.25, math.inf), 8.25)
     lasting = EventWindow("kill <n1>", 5, 5.25)
     markup = page.latest_event(RunningTable(ledger).rows([QUIET, lasting, EventWindow("heal")], now_s))

@@ -75,7 +75,7 @@ def test_keys_in_compressed_history_batches_are_still_read_back_and_checked(flaw
         assert progress[-1] >= len(store.values)
 
 
-def test_a_batch_is_compressed_only_after_its_last_operation(monkeypatch):
+def test_a_history_batch_is_compressed_only_after_all_its_operations_have_ended(monkeypatch):
     monkeypatch.setattr(batched_history, "KEYS_PER_BATCH", 1)
     history = batched_history.BatchedHistory("key-")
     events = [

@@ -43,7 +43,7 @@ def recovery_s(command_s, found):
         pytest.param(0, [(3, 3.6)], 0, id="a pause long after a short command"),
     ],
 )
-def test_the_settling_period_of_a_recovery_counts_from_the_end_of_the_event_command(command_s, stalls, expected_s):
+def test_the_stable_period_needed_for_recovery_starts_when_the_event_command_ends(command_s, stalls, expected_s):
     assert recovery_s(command_s, requests(stalls)) == pytest.approx(expected_s, abs=0.01)
 
 
@@ -58,7 +58,7 @@ def test_the_settling_period_of_a_recovery_counts_from_the_end_of_the_event_comm
         pytest.param([], [0.2 * step + 0.1 for step in range(50)], math.inf, id="a few until the end"),
     ],
 )
-def test_a_single_failure_extends_the_recovery_only_if_the_quiet_window_had_none(stalls, failed_s, expected_s):
+def test_a_single_failure_extends_the_recovery_time_only_if_the_baseline_had_no_failures(stalls, failed_s, expected_s):
     assert recovery_s(0, requests(stalls, failed_s)) == pytest.approx(expected_s, abs=0.01)
 
 

@@ -36,11 +36,11 @@ def codes_of(deliveries, series=FLAG, opened_s=-5.0):
         pytest.param([(4, 3), (8, 7)], 6.5, [""], id="a change from before the opening"),
     ],
 )
-def test_deliveries_of_feature_flag_changes_are_reported_with_the_expected_codes(deliveries, opened_s, codes):
+def test_each_sequence_of_feature_flag_deliveries_gives_the_expected_error_codes(deliveries, opened_s, codes):
     assert codes_of([("f", *each) for each in deliveries], FLAG, opened_s) == codes
 
 
-def test_delivery_delay_runs_from_the_due_time_of_a_change_to_its_last_delivered_key():
+def test_the_delivery_delay_of_a_change_to_several_keys_ends_when_the_last_key_arrives():
     changes = Changes(DEPLOY, 0)
     assert changes.heard("a", 1, 1, 1.0, 1.1) + changes.heard("b", 1, 1, 1.0, 1.2) == []
     assert changes.heard("c", 1, 1, 1.0, 3.0) == [Report("deploy", 2.0)]
@@ -71,7 +71,7 @@ def test_an_overdue_change_is_reported_once_per_timeout_period():
 
 
 @pytest.mark.parametrize("is_watch_first", [True, False])
-def test_a_lost_registration_is_one_failure_and_the_re_registration_is_a_success(is_watch_first):
+def test_a_lost_registration_counts_as_one_failure_and_registering_again_as_one_success(is_watch_first):
     presence = Presence(0)
     assert presence.registered(0, 0.5) == []
     assert presence.registered(5, 1) == [Report("registration", 1)]
@@ -82,7 +82,7 @@ def test_a_lost_registration_is_one_failure_and_the_re_registration_is_a_success
     assert presence.waiting_since_s == math.inf
 
 
-def test_a_lost_lock_is_one_failure_and_the_next_holder_reports_the_time_without_a_leader():
+def test_a_lost_lock_counts_as_one_failure_and_the_time_until_the_next_holder_is_reported():
     leadership, held = Leadership(), {"a": True}
     leadership.joined("a", 0)
     leadership.joined("b", 1)
@@ -120,7 +120,7 @@ def test_the_oldest_unexpired_key_is_forgotten_when_too_many_are_tracked():
     assert (len(expiries.removed("0", 20)), len(expiries.removed("1", 20))) == (0, 1)
 
 
-def test_the_fleet_shape_takes_its_settings_from_the_class_and_its_rate_from_the_flag():
+def test_fleet_settings_come_from_the_user_class_and_the_change_rate_from_the_flag():
     shape = shape_of(SimpleNamespace(__name__="Mine", **SETTINGS), "t", 50)
     assert [(each.name, len(each.keys), each.period_s) for each in shape.series] == [
         ("flag", 1, 0.02),
@@ -138,7 +138,7 @@ def test_an_invalid_class_attribute_is_refused_with_its_name(name, value):
         shape_of(SimpleNamespace(__name__="Mine", **SETTINGS | {name: value}), "t", None)
 
 
-def test_a_key_outlives_its_ttl_only_if_it_was_written_and_its_removal_could_be_seen():
+def test_only_acknowledged_keys_under_an_uninterrupted_watch_are_reported_as_expiring_late():
     expiries = Expiries(10)
     for key in ("stays", "expires", "refused"):
         expiries.sent(key, 0)

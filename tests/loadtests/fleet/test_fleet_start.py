@@ -15,5 +15,5 @@ from dkv_harness.load.events import fleet_start
         ("GET", "registration", 2, True),
     ],
 )
-def test_the_start_lasts_while_any_process_registers_or_is_behind(method, name, age_s, is_over):
+def test_the_startup_phase_lasts_until_all_instances_have_registered_and_caught_up(method, name, age_s, is_over):
     assert fleet_start.is_over([Users(), Users([Wait(0, age_s, method, name)])]) is is_over

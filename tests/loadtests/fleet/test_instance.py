@@ -39,7 +39,7 @@ class Skipping:
 
 
 @pytest.mark.parametrize(("announces", "codes"), [(True, ["COMPACTED"]), (False, ["EVENT_MISSED"] * 4)])
-def test_a_gap_is_a_missed_change_unless_the_watch_has_announced_it(monkeypatch, announces, codes):
+def test_skipped_changes_count_as_missed_unless_the_watch_reported_a_compaction(monkeypatch, announces, codes):
     monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
     from dkv_harness.load.fleet import instance
 

@@ -7,7 +7,7 @@ from dkv_harness.load.options import flags
 from dkv_harness.load.options.edits import Edits
 
 
-def test_a_rate_ramp_sends_the_integral_of_its_rates_and_then_ends() -> None:
+def test_a_rate_ramp_follows_its_stages_and_ends_after_the_last_one() -> None:
     options = flags.completed(Namespace(dkv_rate="2s:100,1s:100,0s:20,1s:20"))
     edits = Edits(options)
     rates = [edits.rate_at(70 + step / 4) for step in range(17)]

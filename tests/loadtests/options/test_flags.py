@@ -48,7 +48,9 @@ def test_a_ycsb_workload_can_be_selected_by_its_letter_or_its_name(name: str) ->
         ("--dkv-require rate>9", 500, ["rate>9", "p99<100ms", "failures<0.1%"]),
     ],
 )
-def test_a_limit_search_always_has_a_starting_rate_and_a_requirement(flags: str, rate: int, terms: list[str]) -> None:
+def test_the_search_for_the_maximum_throughput_has_a_default_starting_rate_and_requirement(
+    flags: str, rate: int, terms: list[str]
+) -> None:
     found = plan(f"--dkv-find-limit {flags}")
     assert (found.rate_per_s, [term.text for term in found.terms]) == (rate, terms)
 
@@ -128,7 +130,7 @@ def test_the_number_of_keys_may_have_a_suffix_such_as_k_or_m(text: str, keys: in
 
 
 @pytest.mark.parametrize(("typed", "is_given"), [("10000", False), ("10k", True), ("500", True)])
-def test_the_number_of_keys_counts_as_given_if_its_web_form_field_was_edited(typed: str, is_given: bool) -> None:
+def test_editing_the_key_count_in_the_web_form_counts_as_setting_it_explicitly(typed: str, is_given: bool) -> None:
     options = completed(None)
     note_typed_keys(options, typed)
     assert are_keys_given(options) is is_given
@@ -157,5 +159,5 @@ def test_the_help_of_loadtests_explains_each_flag() -> None:
 
 
 @pytest.mark.parametrize(("text", "share"), [("0", 0), ("0.9", 0.9), ("90%", 0.9), ("1", 1), ("1%", 0.01), ("", None)])
-def test_a_read_share_is_a_fraction_or_per_cent(text: str, share: float | None) -> None:
+def test_the_read_share_flag_accepts_a_fraction_or_a_percentage(text: str, share: float | None) -> None:
     assert plan(f"--dkv-read-share={text}").read_share == share

@@ -6,7 +6,7 @@ from dkv_harness.load.options import flags, settings
 from dkv_harness.results.load_record import Asked, LoadRecord, Observed
 
 
-def test_settings_have_what_the_form_changed_but_no_secret_and_no_unused_value() -> None:
+def test_saved_settings_include_web_form_edits_but_no_secrets_or_unused_options() -> None:
     options = flags.completed(Namespace(run_time=60, basket=1, database="opaque", tags=None))
     at_launch = dict(vars(options))
     vars(options).update(dkv_rate="80", dkv_level="weak", basket=3)

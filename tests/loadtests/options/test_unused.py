@@ -40,7 +40,7 @@ def test_repeated_event_and_requirement_flags_accumulate() -> None:
     assert (len(plan.events), len(plan.terms)) == (2, 2)
 
 
-def test_flags_that_need_a_kv_user_cause_a_warning_or_an_error_without_one() -> None:
+def test_flags_for_key_value_users_cause_a_warning_or_an_error_if_no_such_user_runs() -> None:
     options = flags.completed(Namespace(dkv_keys=5, dkv_rate="10"))
     record = LoadRecord(Asked(flags=tuple(flags.given(options))))
     assert [each.text for each in differences.at_start(record)] == ["--dkv-keys has no effect: no user is a KvUser"]

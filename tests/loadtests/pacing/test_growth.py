@@ -4,7 +4,7 @@ import pytest
 from dkv_harness.load.pacing.growth import DiallingGrowth, Growth
 
 
-def test_users_are_added_slowly_only_while_the_generator_is_busy_and_gets_answers():
+def test_users_are_added_slowly_if_the_load_generator_is_busy_but_fast_if_the_cluster_is_slow():
     now_s = awake_s = 0.0
     growth = Growth(lambda: awake_s, now_s)
     for share, gap_ms, expected in ((0.3, 1, 1000), (0.9, 1, 50), (0.9, 9999, 1000), (0.9, 5, 1000), (0.3, 1, 1000)):

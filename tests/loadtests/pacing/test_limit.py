@@ -34,7 +34,7 @@ def searched(capacity: int) -> list[Step]:
 
 
 @pytest.mark.parametrize("capacity", [300, 499, 500, 999, 1_000, 7_777, 26_000, 900_000])
-def test_the_found_limit_is_at_most_the_capacity_and_within_the_search_tolerance(capacity: int) -> None:
+def test_the_found_maximum_rate_is_just_below_the_true_capacity(capacity: int) -> None:
     assert capacity / limit.GAP <= limit.best(searched(capacity)).rate_per_s <= capacity
 
 
@@ -54,16 +54,18 @@ def test_the_search_ends_at_the_maximum_rate_that_can_be_requested() -> None:
 @pytest.mark.parametrize(
     ("capacity", "text", "code"), [(0, "p99<20ms", 1), (2_600, "rate>2000", 0), (2_600, "rate>3000", 1)]
 )
-def test_the_exit_code_of_a_search_depends_on_the_limit_that_it_found(capacity: int, text: str, code: int) -> None:
+def test_the_exit_code_says_whether_the_found_maximum_rate_meets_the_requirement(
+    capacity: int, text: str, code: int
+) -> None:
     verdict = verdict_of(Plan(500, parse_requirement(text), finds_limit=True), Window(0), steps=searched(capacity))
     assert verdict.exit_code == code
 
 
-def test_a_rate_requirement_does_not_fail_the_early_low_rate_steps() -> None:
+def test_a_minimum_rate_requirement_does_not_fail_search_steps_below_that_rate() -> None:
     assert limit.judged(500, second(500, 1_000), parse_requirement("rate>2000")).missed == ()
 
 
-def test_a_step_fails_if_only_part_of_its_requests_are_answered_even_if_fast() -> None:
+def test_a_search_step_fails_if_too_few_requests_are_answered_even_with_low_latency() -> None:
     assert limit.judged(500, second(300, 1_000), TERMS).missed == ("only 300 per second were answered",)
 
 
@@ -75,7 +77,9 @@ def test_the_next_step_is_delayed_after_requests_that_timed_out(code: str, pause
 
 
 @pytest.mark.parametrize(("peak_per_s", "rates"), [(500, [500, 250]), (460, [500, 250]), (440, [250, 250])])
-def test_only_a_step_that_nearly_kept_up_is_repeated_and_only_once(peak_per_s: int, rates: list[int]) -> None:
+def test_a_failed_search_step_is_repeated_once_if_it_nearly_reached_its_target_rate(
+    peak_per_s: int, rates: list[int]
+) -> None:
     step = limit.judged(500, second(400, 50_000), TERMS, peak_per_s)
     assert [limit.next_rate([step]), limit.next_rate([step, step])] == rates
 
@@ -91,7 +95,7 @@ def test_only_a_step_that_nearly_kept_up_is_repeated_and_only_once(peak_per_s: i
         (0.5, 0.4, 0.98, 0.04, "the machine, whose cores were 98% busy"),
     ],
 )
-def test_the_search_names_the_bottleneck_from_cpu_use_and_generator_lateness(
+def test_the_search_diagnoses_the_bottleneck_from_cpu_use_and_delays_in_sending(
     running: float, waiting: float, machine: float, late_s: float, cause: str
 ) -> None:
     worker = Window(0)
@@ -130,7 +134,7 @@ def test_the_search_names_the_bottleneck_when_requests_wait_for_a_free_user(
 
 
 @pytest.mark.parametrize(("running", "cause"), [(0.13, "the users' number"), (0.7, "the machine")])
-def test_a_fully_loaded_machine_does_not_hide_too_few_users_as_the_bottleneck(running: float, cause: str) -> None:
+def test_too_few_users_are_named_as_the_bottleneck_even_on_a_fully_loaded_machine(running: float, cause: str) -> None:
     steps = searched(2_600)
     window = steps[-1].window
     window.counts["queued"] = 2_000
@@ -172,9 +176,7 @@ def test_failures_are_named_as_the_limiting_cause_only_if_requests_failed(
         ("failures<40%", 1_000, True),
     ],
 )
-def test_a_step_tolerates_one_failure_in_a_thousand_if_no_requirement_covers_failures(
-    required: str, failed: int, held: bool
-) -> None:
+def test_a_search_step_tolerates_one_failure_in_a_thousand_by_default(required: str, failed: int, held: bool) -> None:
     window = second(2_000, 1_000)
     window.latencies.add({"failures": [("kv:set", "", [("STORE_FULL", failed)])]})
     assert (not limit.judged(2_000 + failed, window, parse_requirement(required)).missed) is held

@@ -25,7 +25,7 @@ def mixed(**users: int) -> Mix:
 
 
 @pytest.mark.parametrize("users", [{"a": 1, "b": 1}, {"a": 4, "b": 1, "c": 1}, {"a": 1, "b": 99}])
-def test_each_round_of_requests_is_split_in_proportion_to_the_users_of_each_class(users: dict[str, int]) -> None:
+def test_requests_are_split_among_user_classes_in_proportion_to_their_user_counts(users: dict[str, int]) -> None:
     mix = mixed(**users)
     for _ in range(3):
         assert (send(mix, "abc", sum(users.values())), mix.behind()) == (users, None)
@@ -37,13 +37,13 @@ def test_a_user_class_that_was_skipped_is_reported_as_behind_and_catches_up() ->
     assert (send(mix, "ab", 40), mix.behind()) == ({"a": 10, "b": 30}, None)
 
 
-def test_a_user_class_catches_up_only_a_bounded_number_of_requests_after_a_long_stall() -> None:
+def test_a_user_class_makes_up_only_a_limited_number_of_requests_after_a_long_stall() -> None:
     mix = mixed(a=1, b=1)
     send(mix, "a", 10_000)
     assert send(mix, "ab", 1_000)["b"] == 500 + OWED_MAX
 
 
-def test_the_pacer_assigns_requests_by_class_weight_instead_of_to_the_last_idle_user(
+def test_the_pacer_distributes_requests_among_user_classes_by_weight(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
@@ -81,7 +81,7 @@ def test_class_weights_are_kept_even_with_very_few_users(users: dict[str, int], 
 
 
 @pytest.mark.parametrize(("chosen", "added"), [("abc", {"b"}), ("a", set())])
-def test_users_of_other_classes_are_added_even_if_one_user_can_keep_the_rate(
+def test_the_pacer_adds_users_of_other_classes_even_if_one_user_could_send_the_whole_rate(
     monkeypatch: pytest.MonkeyPatch, chosen: str, added: set[str]
 ) -> None:
     monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")

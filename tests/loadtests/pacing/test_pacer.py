@@ -53,7 +53,7 @@ def pass_a_second(load):
     load.now_s += 1
 
 
-def test_the_pacer_starts_all_requested_users_only_for_paced_classes(load):
+def test_the_pacer_starts_extra_users_only_for_classes_whose_rate_it_controls(load):
     load.may_start.set()
     for _ in range(2):
         load.pacer.provide({"Paced": 5, "Unpaced": 5})

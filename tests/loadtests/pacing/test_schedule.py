@@ -12,7 +12,7 @@ from dkv_harness.load.pacing.schedule import Schedule
 from tests.loadtests.ledgers import verdict_of
 
 
-def test_a_late_caller_still_gets_the_originally_scheduled_send_times() -> None:
+def test_requests_keep_their_scheduled_send_times_even_if_the_sender_is_late() -> None:
     schedule = Schedule(4, 10)
     assert (schedule.overdue(9.9), schedule.take(9.9)) == (0, None)
     assert schedule.overdue(10.6) == 3
@@ -77,7 +77,7 @@ def test_a_run_that_sent_too_few_of_its_scheduled_requests_fails(due: int, sent:
     assert verdict.conclusion()[0].startswith(f"load MISSED: only {sent:,} of the 2,000 ") is bool(code)
 
 
-def test_the_results_report_how_many_reads_of_a_worker_found_no_value() -> None:
+def test_the_results_report_how_many_reads_found_no_value() -> None:
     master, worker = Window(0), Window(0)
     worker.latencies.add({"counts": [("kv:get", "", [(100, 8)])], "failures": []})
     worker.empty["get"] = 2

@@ -79,7 +79,7 @@ def steps_in(world, monkeypatch):
 
 
 @pytest.mark.parametrize("paused", [0, 20, 170, 240, 400, 700, 1_800, 2_200])
-def test_a_single_server_pause_does_not_change_the_limit_that_the_search_finds(monkeypatch, paused):
+def test_a_single_server_pause_does_not_change_the_maximum_rate_found_by_the_search(monkeypatch, paused):
     steps = [*steps_in(World(paused), monkeypatch)]
     assert limit.best(steps).rate_per_s == CAPACITY_PER_S
     assert [step.rate_per_s for step in steps].count(400) == 1, "a clear overload was repeated"

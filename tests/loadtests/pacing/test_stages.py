@@ -7,9 +7,7 @@ from dkv_harness.load.pacing.stages import parse_stages, users_at
 @pytest.mark.parametrize(
     ("time_s", "users"), [(0.01, 1), (5, 50), (10, 100), (69, 100), (70, 20), (75, 10), (80, None)]
 )
-def test_the_user_count_of_a_ramp_rises_holds_jumps_falls_and_ends_with_its_stages(
-    time_s: float, users: int | None
-) -> None:
+def test_the_user_count_follows_the_stages_of_a_ramp(time_s: float, users: int | None) -> None:
     assert users_at(parse_stages("10s:100, 1m:100,0s:20,10s:0"), time_s) == users
 
 

@@ -53,14 +53,14 @@ def height(image: str) -> int:
         (Condition.of("n7", JOINS), "cluster", "n7 joins", GREY),
     ],
 )
-def test_each_condition_is_drawn_in_the_expected_lane_with_its_label_and_colour(
+def test_each_node_state_is_drawn_in_the_expected_chart_row_with_its_label_and_colour(
     condition: Condition, lane: str, label: str, colour: str
 ) -> None:
     found = lanes.of_timeline(timeline_of(["n1", "a:1"], condition))
     assert [(each.name, bar.label, bar.colour) for each in found for bar in each.bars] == [(lane, label, colour)]
 
 
-def test_with_too_many_nodes_departed_and_then_uneventful_nodes_share_one_lane() -> None:
+def test_removed_and_healthy_nodes_share_one_chart_row_if_there_are_too_many_nodes() -> None:
     names = [f"n{number}" for number in range(1, 13)]
     timeline = Timeline()
     timeline.note_poll(100, [Condition.of("n12", LEADS), Condition.of("n1", "killed")], 1)
@@ -73,7 +73,7 @@ def test_with_too_many_nodes_departed_and_then_uneventful_nodes_share_one_lane()
     assert [lane.name for lane in lanes.of_timeline(timeline, nodes_max=12)] == names
 
 
-def test_a_membership_period_ends_only_when_a_non_empty_poll_omits_the_node() -> None:
+def test_a_node_counts_as_a_member_until_a_successful_poll_no_longer_lists_it() -> None:
     timeline = Timeline()
     for at_s, nodes in enumerate(["ab", "", "ab", "a", "ab"]):
         timeline.note_cluster(at_s, nodes, None)
@@ -121,7 +121,7 @@ def test_chart_marks_cover_each_event_once_and_do_not_overlap(count: int) -> Non
     assert len(placed) > 5, "merging must not spread over the whole row"
 
 
-def test_the_chart_height_does_not_grow_with_events_or_beyond_nine_nodes() -> None:
+def test_the_chart_height_is_independent_of_events_and_stops_growing_at_nine_nodes() -> None:
     def drawn(nodes: int, events: int) -> str:
         timeline = timeline_of([f"n{number}" for number in range(nodes)], Condition("no leader"))
         timeline.spans += [Span(Condition(f"cut {n}"), 101 + n, 102 + n) for n in range(events)]
@@ -131,7 +131,7 @@ def test_the_chart_height_does_not_grow_with_events_or_beyond_nine_nodes() -> No
     assert height(drawn(5, 1)) < height(drawn(9, 1)) == height(drawn(9, 30)) == height(drawn(30, 30))
 
 
-def test_the_latency_axis_has_seconds_for_long_waits() -> None:
+def test_the_latency_axis_is_labelled_in_seconds_for_long_latencies() -> None:
     timeline = timeline_of(["n1"])
     timeline.request(110, 2, failed=False)
     timeline.request(120, 2_000, failed=False)

@@ -66,7 +66,7 @@ def compared(a, b):
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_terminal_report_curve_and_compare_give_the_same_numbers(tmp_path, seed):
+def test_all_output_formats_of_a_load_test_show_the_same_numbers(tmp_path, seed):
     rng = Random(seed)
     routes = {route: (rng.randint(1, 9), 10 ** rng.uniform(-3.5, 0)) for route in SHOP}
     verdict, run, requests = keep(tmp_path, seed, routes, failing=rng.choice([0, 0.005, 0.3]))
@@ -90,7 +90,7 @@ def test_terminal_report_curve_and_compare_give_the_same_numbers(tmp_path, seed)
     assert rows.get(("all", "% failed"), 0) == pytest.approx(100 * failed / len(requests))
 
 
-def test_every_warning_appears_in_terminal_report_curve_and_comparison(tmp_path):
+def test_every_warning_appears_in_all_output_formats_of_a_load_test(tmp_path):
     verdict, run, _ = keep(tmp_path, 0, late_s=0.05, unapplied=["--dkv-zipf has no effect"])
     top = (tmp_path / results.PAGE).read_text().partition("<table")[0]
     curve = curve_of(run)
@@ -101,7 +101,7 @@ def test_every_warning_appears_in_terminal_report_curve_and_comparison(tmp_path)
     assert compared(run, run).exit_code == 0
 
 
-def test_a_late_generator_leaves_a_slower_run_undecided(tmp_path):
+def test_a_comparison_is_inconclusive_if_the_load_generator_lagged_in_the_slower_run(tmp_path):
     _, sound, _ = keep(tmp_path / "sound", 0)
     _, late, _ = keep(tmp_path / "late", 0, late_s=0.15, slowdown=lambda *_: 3)
     found = compared(sound, late)
@@ -117,7 +117,7 @@ def test_a_late_generator_leaves_a_slower_run_undecided(tmp_path):
         ({"history": Check(name="linearizability", validity=Validity.UNKNOWN, sentence="the search timed out")}, 2),
     ],
 )
-def test_a_kept_run_with_a_broken_guarantee_is_a_regression(tmp_path, happened, code):
+def test_compare_reports_a_regression_if_the_new_run_broke_a_guarantee(tmp_path, happened, code):
     assert compared(keep(tmp_path / "a", 0)[1], keep(tmp_path / "b", 0, **happened)[1]).exit_code == code
 
 
@@ -176,7 +176,7 @@ def kept_curve(path, slowdowns):
     return path
 
 
-def test_two_measure_outputs_are_compared_variant_by_variant(tmp_path):
+def test_two_measurement_directories_are_compared_variant_by_variant(tmp_path):
     before = kept_curve(tmp_path / "a", {"nodes-3": 1, "nodes-5": 1})
     after = kept_curve(tmp_path / "b", {"nodes-3": 1, "nodes-5": 3, "nodes-7": 9})
     found = curves.compare(before, after, Random(0))
@@ -186,7 +186,7 @@ def test_two_measure_outputs_are_compared_variant_by_variant(tmp_path):
         curves.compare(before, after / "nodes-3/round-1", Random(0))
 
 
-def test_comparing_curves_does_not_pass_if_a_round_has_no_results(tmp_path):
+def test_comparing_two_measurements_is_inconclusive_if_a_round_has_no_results(tmp_path):
     whole, broken = (kept_curve(tmp_path / name, {"nodes-3": 1}) for name in "ab")
     assert curves.compare(whole, broken, Random(0)).exit_code == 0
     (broken / "nodes-3/round-3").mkdir()
@@ -194,7 +194,7 @@ def test_comparing_curves_does_not_pass_if_a_round_has_no_results(tmp_path):
     assert curves.compare(broken, whole, Random(0)).exit_code == 2
 
 
-def test_comparing_curves_does_not_pass_if_a_variant_was_never_run(tmp_path):
+def test_comparing_two_measurements_is_inconclusive_if_a_variant_was_never_run(tmp_path):
     curve = kept_curve(tmp_path, {"nodes-3": 1})
     (curve / "curve.csv").write_text("nodes\n3\n5\n")
     assert curves.compare(curve, curve, Random(0)).exit_code == 2

@@ -38,7 +38,7 @@ def test_a_run_is_split_into_intervals_that_cover_each_whole_second_once(
 
 
 @pytest.mark.slow
-def test_compare_reads_two_saved_load_tests_and_the_page_escapes_their_names(tmp_path: Path) -> None:
+def test_two_saved_load_tests_can_be_compared(tmp_path: Path) -> None:
     results.write(tmp_path / "a", outcome(2, Reason(Cause.CRASH, "n1", "<script> MISSED")))
     results.write(tmp_path / "b", outcome(4, dkv_zipf=0.5))
     a, b = recording.read(tmp_path / "a"), recording.read(tmp_path / "b")
@@ -105,7 +105,9 @@ def test_only_table_cells_with_failures_are_marked_as_failed() -> None:
 
 
 @pytest.mark.parametrize(("kv_classes", "label"), [((), "MixedUser by"), (("MixedUser",), "linearizable MixedUser by")])
-def test_a_kept_cell_has_dkvs_settings_only_if_a_kv_user_ran(tmp_path: Path, kv_classes: tuple, label: str) -> None:
+def test_the_label_of_a_saved_run_shows_key_value_settings_only_if_a_key_value_user_ran(
+    tmp_path: Path, kv_classes: tuple, label: str
+) -> None:
     """Runs before 0.17 have those settings in their files in any case, as this one does."""
     old = outcome(1)
     load = LoadRecord(observed=Observed(kv_classes=kv_classes))

@@ -5,7 +5,9 @@ import pytest
 
 
 @pytest.mark.slow
-def test_a_load_shape_is_paused_and_its_clock_reset_while_its_test_is_prepared(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_load_shape_is_paused_during_test_preparation_and_then_restarts_from_zero(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
     from dkv_harness.load.patches import runners
     from locust import LoadTestShape, User

@@ -26,7 +26,7 @@ def test_the_run_time_excludes_the_preparation_only_for_a_test_from_the_web_ui(c
     assert clock.now_s == ends_s
 
 
-def test_a_start_without_a_run_time_has_no_limit_and_leaves_the_option_alone(clock):
+def test_a_web_ui_start_without_a_run_time_has_no_time_limit(clock):
     timer = run_timer.RunTimer(options := SimpleNamespace(run_time=4))
     timer.note_start_form(has_run_time=False)
     assert (timer.run_time_s, options.run_time) == (None, 4)

@@ -135,7 +135,7 @@ def test_a_master_that_quits_in_a_message_handler_still_receives_its_workers_rep
     assert unheard == [set()]
 
 
-def test_a_master_acknowledges_numbered_reports_and_releases_its_workers_when_it_quits(monkeypatch) -> None:
+def test_a_master_acknowledges_worker_reports_and_tells_the_workers_when_it_quits(monkeypatch) -> None:
     monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
     from dkv_harness.load.roles import workers
     from locust.runners import WorkerNodes

@@ -13,7 +13,7 @@ def owed() -> Deliveries:
     return deliveries
 
 
-def test_event_delay_is_measured_from_the_write_and_a_duplicate_event_is_a_failure(owed: Deliveries) -> None:
+def test_a_watch_event_is_timed_from_its_write_and_a_duplicate_is_a_failure(owed: Deliveries) -> None:
     assert owed.heard(1, 10, 2.5) == [(1.5, None)]
     assert owed.heard(1, 10, 2.6) == [(0, REPEATED)]
 
@@ -23,7 +23,7 @@ def test_a_skipped_event_is_reported_as_missed_only_once(owed: Deliveries) -> No
     assert owed.overdue(99.0, 5.0) == []
 
 
-def test_the_event_of_a_write_with_an_unknown_outcome_may_arrive_late(owed: Deliveries) -> None:
+def test_a_late_event_for_a_write_with_an_unknown_outcome_is_not_a_failure(owed: Deliveries) -> None:
     owed.failed(1)
     assert owed.heard(2, 10, 3.0) == [(1, None)]
     assert owed.heard(1, 11, 4.0) == []

@@ -10,7 +10,7 @@ SCRIPT = Script((BUY, LOOK), (BUY,), "slows", 2, is_open_loop=True)
 """For two seconds after the event, "buy" takes 100 ms in place of 10."""
 
 
-def test_undisturbed_latency_is_recorded_apart_from_the_events():
+def test_latency_outside_events_is_recorded_separately_from_latency_during_events():
     result = played(SCRIPT, "p99<50ms").result
     latencies_ms = [result.undisturbed.p50_ms, result.undisturbed.p99_ms, result.events[0].p99_ms]
     assert latencies_ms == pytest.approx([10, 10, 100])
@@ -37,7 +37,7 @@ def test_undisturbed_latency_is_recorded_apart_from_the_events():
         ("other.p99<1s", None, None),
     ],
 )
-def test_each_term_is_evaluated_in_each_window_that_can_measure_it(term, undisturbed, in_event):
+def test_each_requirement_is_evaluated_separately_for_each_event_and_outside_events(term, undisturbed, in_event):
     result = played(SCRIPT, term).result
     found = [window.terms.get(term) for window in (result.undisturbed, *result.events)]
     assert [each and each.held for each in found] == [undisturbed, in_event]

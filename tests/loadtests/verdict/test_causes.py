@@ -157,6 +157,6 @@ def test_the_terminal_output_names_the_resources_that_could_not_be_measured():
     assert "on the nodes' hosts" in unseen
 
 
-def test_a_mean_fsync_time_above_the_latency_is_not_described_as_a_part_of_it():
+def test_the_diagnosis_shows_fsync_time_and_latency_side_by_side_even_if_fsync_is_larger():
     sentence = diagnosis(55, {"fsync_ms": 67.5}, {}).sentence
     assert sentence.endswith("mean fsync 67.5 ms, time-weighted median latency 55.0 ms")

@@ -85,7 +85,7 @@ def test_each_difference_between_requested_and_observed_load_gives_one_warning(a
         ({"own_wait_time": ("Mine",), "rate_per_s": 9}, {"paced_classes": ("Other",)}),
     ],
 )
-def test_a_load_that_matches_the_request_gives_no_warning(asked, observed):
+def test_no_warning_is_given_if_the_observed_load_matches_the_requested_load(asked, observed):
     assert compare(record_of(asked, observed)) == []
 
 
@@ -102,7 +102,7 @@ def test_a_load_that_matches_the_request_gives_no_warning(asked, observed):
         ({"users": 500}, {}, set()),
     ],
 )
-def test_only_an_early_end_fails_a_test_with_a_requirement(asked, observed, causes):
+def test_a_load_test_with_a_requirement_fails_if_the_load_ends_early(asked, observed, causes):
     assert verdict_of(flags.Plan(), Window(0), load=record_of(asked | REQUIRED, observed)).causes == causes
 
 
@@ -146,7 +146,7 @@ def parser_of_all_flags():
     return parser
 
 
-def test_each_flag_is_listed_as_compared_with_the_observed_load_or_as_unable_to_differ():
+def test_each_flag_is_either_checked_against_the_observed_load_or_listed_as_exempt():
     names = {name for action in parser_of_all_flags()._actions for name in action.option_strings}
     assert sorted([*COMPARED, *CANNOT_DIFFER]) == sorted(names - {"-h", "--help"})
 

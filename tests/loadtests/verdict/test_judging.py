@@ -84,7 +84,7 @@ def test_each_application_fault_gives_the_expected_verdict_for_each_kind_of_requ
         assert {terms: verdict(application, terms, events, by_workers=by_workers).causes for terms in wanted} == wanted
 
 
-def test_an_unanswered_request_counts_as_a_failure_with_its_age_as_its_latency() -> None:
+def test_an_unanswered_request_counts_as_a_failure_with_the_time_waited_as_its_latency() -> None:
     found = verdict(misbehaving("hangs"), "write-stall<1s,buy.max<1s,events.p99<1s,read-stall<1s", "listed")
     assert found.window.latencies.failures == {("buy", "UNANSWERED"): 1}
     assert [found.findings[at].value for at in (0, 1, 3)] == pytest.approx([6.94, 6.94, 0.01], abs=0.01)
@@ -99,7 +99,7 @@ def test_a_request_that_is_still_in_flight_at_the_end_is_not_a_failure(took_s: f
 
 @pytest.mark.parametrize("how", ["hangs", "fails"])
 @pytest.mark.parametrize("events", EVENTS)
-def test_failures_before_the_first_event_are_not_excused_by_it(how: str, events: str) -> None:
+def test_an_event_does_not_excuse_failures_that_began_before_it(how: str, events: str) -> None:
     assert Cause.FAILURES in verdict(misbehaving(how, from_s=0), "", events).causes
 
 
@@ -111,7 +111,7 @@ def test_permanent_failures_fail_the_test_regardless_of_when_the_events_ended(ho
 
 
 @pytest.mark.parametrize(("over_s", "held"), [([2, 9], True), ([2], False)])
-def test_the_time_between_two_events_does_not_count_as_a_gap_between_failures(over_s: list[float], held: bool) -> None:
+def test_a_second_burst_of_failures_is_excused_only_by_a_second_event(over_s: list[float], held: bool) -> None:
     def application(_: str, at_s: float) -> tuple[float, str]:
         return (0.01, "HTTP_500") if 2 < at_s < 3.5 or 9 < at_s < 10.5 else USUAL
 
@@ -128,7 +128,7 @@ def in_overtime(ledger: Ledger, *, fails_until_s: float) -> Ledger:
 
 
 @pytest.mark.parametrize(("fails_until_s", "causes"), [(17, set()), (math.inf, {Cause.NO_RECOVERY})])
-def test_extra_time_after_the_events_can_show_a_recovery_but_counts_in_no_requirement(
+def test_load_added_after_the_events_is_used_only_to_decide_whether_the_application_recovered(
     fails_until_s: float, causes: set[Cause]
 ) -> None:
     plan = plan_of("max<1s,rate>1,read-stall<1s", "listed")
@@ -158,7 +158,7 @@ def test_a_late_answer_after_the_events_does_not_excuse_other_unanswered_request
     ],
     ids=["usual", "shorter", "of another name", "during an event"],
 )
-def test_a_stream_may_be_silent_for_twice_its_longest_pause(pause: Wait, held: bool) -> None:
+def test_a_silent_stream_counts_as_hung_only_after_twice_its_longest_normal_pause(pause: Wait, held: bool) -> None:
     ledger, worker = loaded(lambda *_: USUAL, Plan()), Ledger(0)
     worker.note_pause(pause)
     worker.abandoned.append(Wait(7, 5, "GET", "look"))
@@ -188,7 +188,9 @@ def test_a_stall_requirement_also_applies_to_manual_events(events: str, told: st
 
 
 @pytest.mark.parametrize(("every_s", "wait_s"), [(0.3, 0.1), (1.6, 0.1), (0.1, 4)])
-def test_rare_but_continuing_failures_count_as_no_recovery(every_s: float, wait_s: float) -> None:
+def test_rare_failures_that_keep_occurring_mean_that_the_application_has_not_recovered(
+    every_s: float, wait_s: float
+) -> None:
     def application(name: str, at_s: float) -> tuple[float, str]:
         return (0.01, "HTTP_500") if name == "buy" and at_s > 5 and at_s % every_s < 0.11 else USUAL
 
@@ -213,7 +215,9 @@ def test_a_requirement_allows_only_the_failures_that_it_names(required: str, hel
         ([(9, "/cart/4711", "HTTP_500")], True),
     ],
 )
-def test_the_successes_of_other_routes_do_not_show_that_a_rare_one_has_recovered(requests: list, held: bool) -> None:
+def test_a_rarely_used_route_does_not_count_as_recovered_because_other_routes_succeed(
+    requests: list, held: bool
+) -> None:
     ledger, worker = loaded(lambda *_: USUAL, Plan()), Ledger(0)
     for at_s, name, code in requests:
         worker.note(at_s, 0.01, "POST", name, code)
@@ -255,7 +259,7 @@ def test_the_time_after_all_users_have_stopped_is_not_a_stall(stopped_s: int, ca
         ("/cart/0", "PUT /cart/0"),
     ],
 )
-def test_a_request_named_in_a_requirement_is_tracked_even_beyond_the_limit_of_names(name: str, spelled: str) -> None:
+def test_a_request_name_in_a_requirement_is_tracked_even_if_there_are_too_many_names(name: str, spelled: str) -> None:
     ledger, plan = Ledger(0), plan_of(f"{spelled}.p99.9<5ms,{spelled}.failures=0")
     ledger.require(plan.terms)
     for number in range(1_500):
@@ -269,11 +273,11 @@ def test_a_request_named_in_a_requirement_is_tracked_even_beyond_the_limit_of_na
 @pytest.mark.parametrize(
     ("causes", "code"), [([Cause.LISTENER_RAISED], 2), ([Cause.NO_LOAD], 1), ([Cause.LISTENER_RAISED, Cause.CRASH], 1)]
 )
-def test_the_exit_code_follows_from_the_causes(causes: list[Cause], code: int) -> None:
+def test_each_combination_of_failure_causes_gives_the_expected_exit_code(causes: list[Cause], code: int) -> None:
     assert judge(Ledger(0), Happened(troubles=[Reason(cause, "") for cause in causes]), Plan()).exit_code == code
 
 
-def test_a_disturbance_begins_with_the_first_command_and_is_extended_by_an_election() -> None:
+def test_the_disturbed_period_starts_at_the_first_fault_command_and_includes_a_later_election() -> None:
     acts = [Act(verb, ("n1",), at_s, at_s + 0.5, verb, at_s, 1) for at_s, verb in ((3, "kill"), (9, "start"))]
     election = [Span(Condition(LEADERLESS), 1, 4)]
     assert disturbed(Seen(election, acts), (), 0, 8) == (2.75, [3.5, 4])
@@ -288,7 +292,7 @@ def test_an_application_that_hangs_permanently_has_an_infinite_recovery_time(rou
 
 
 @pytest.mark.parametrize("how", ["hangs", "fails"])
-def test_a_success_while_the_master_undoes_the_faults_does_not_count_as_recovery(how: str) -> None:
+def test_a_success_during_the_final_fault_cleanup_does_not_count_as_recovery(how: str) -> None:
     plan, worker = plan_of(events="listed"), Ledger(END_S)
     master = loaded(misbehaving(how), plan, by_workers=True)
     master.stop()
@@ -336,7 +340,7 @@ def test_a_frequent_route_that_never_succeeds_again_has_not_recovered(
 
 
 @pytest.mark.parametrize(("name", "age_s", "held"), [("kv:get", 4, True), ("kv:get", 6, False), ("look", 4, False)])
-def test_only_requests_of_dkv_users_may_stay_open_for_their_whole_timeout_at_the_end(
+def test_requests_open_at_the_end_get_their_full_timeout_only_if_dkv_users_sent_them(
     name: str, age_s: float, held: bool
 ) -> None:
     ledger = loaded(lambda *_: USUAL, Plan())
@@ -359,12 +363,12 @@ def test_a_load_below_the_requested_rate_is_reported_only_once(given_up: str, en
 
 
 @pytest.mark.parametrize(("role", "await_s"), [({}, 90), ({"master": True}, 45), ({"worker": True}, 45)])
-def test_the_final_wait_for_answers_is_the_full_timeout_unless_locust_would_end_the_worker(role, await_s) -> None:
+def test_the_final_wait_for_answers_is_shorter_in_a_distributed_run_than_in_a_local_run(role, await_s) -> None:
     assert flags.plan_of(flags.completed(Namespace(dkv_timeout=90, **role))).await_s == await_s
 
 
 @pytest.mark.parametrize(("later_s", "busy_share", "is_named"), [(0.3, 1, True), (0.3, 0.5, False), (0.01, 1, False)])
-def test_a_fully_loaded_machine_adds_a_warning_to_a_missed_recovery_but_does_not_excuse_it(
+def test_a_slow_recovery_on_a_fully_loaded_machine_still_fails_but_adds_a_warning(
     later_s, busy_share, is_named
 ) -> None:
     plan = plan_of("recovery<2s", "listed")
@@ -376,7 +380,7 @@ def test_a_fully_loaded_machine_adds_a_warning_to_a_missed_recovery_but_does_not
     assert any("recovery time may be due to the machine" in warning for warning in found.warnings) is is_named
 
 
-def test_a_workers_report_gives_the_master_its_starting_and_paced_users() -> None:
+def test_a_worker_reports_its_starting_users_and_paced_user_classes_to_the_master() -> None:
     master, worker = Ledger(0), Ledger(0)
     worker.users["w"] = Users(starting=2, paced=["Mine"])
     taken = json.loads(json.dumps(worker.take()))

@@ -59,7 +59,7 @@ def verdict_of(*more, required="", code_on_error=1, **options):
         ("FLEET", "expiry", "EXPIRED_EARLY"),
     ],
 )
-def test_neither_an_event_nor_a_requirement_nor_a_flag_excuses_a_broken_guarantee(failure):
+def test_a_broken_guarantee_fails_the_test_even_if_failures_are_allowed(failure):
     verdict = verdict_of((5.5, 0, *failure), required="failures<50%", code_on_error=0)
     assert (verdict.causes, verdict.exit_code) == ({Cause.GUARANTEE}, 1)
     assert f"failed 1 time with {failure[2]}, first in event 1" in verdict.missed[0]
@@ -72,7 +72,7 @@ def test_a_broken_guarantee_still_fails_the_test_after_a_statistics_reset():
 
 
 @pytest.mark.parametrize("failure", [("FLEET", "flag", "EVENT_TIMEOUT"), ("GET", "own", "EVENT_MISSED")])
-def test_an_event_excuses_failures_that_break_no_guarantee(failure):
+def test_ordinary_failures_during_an_event_do_not_fail_the_test(failure):
     assert verdict_of((5.5, 0, *failure)).held
 
 
@@ -87,21 +87,21 @@ def test_an_event_excuses_failures_that_break_no_guarantee(failure):
         ("lock.failures=0", {Cause.TERM}),
     ],
 )
-def test_a_lost_lock_fails_unless_a_requirement_allows_it(required, causes):
+def test_a_lost_lock_fails_the_test_unless_a_requirement_allows_it(required, causes):
     lost = [(5.5, 0, "FLEET", "lock", "LOCK_LOST"), (6, 0.5, "FLEET", "lock", "")]
     assert verdict_of(*lost, required=required).causes == causes
 
 
 @pytest.mark.parametrize("has_fleet", [True, False])
 @pytest.mark.parametrize("required", ["lock.failures=0", "FLEET registration.failures<1%", "lock.stall<1s"])
-def test_a_limit_on_losses_holds_without_any_request_of_that_name_only_for_a_fleet(required, has_fleet):
+def test_lock_and_registration_requirements_pass_without_samples_only_in_a_fleet_test(required, has_fleet):
     plan = replace(plan_of(required, "listed"), has_fleet=has_fleet)
     verdict = judge(ledger_of(required=required), RESTART, plan)
     assert verdict.held is has_fleet
     assert not any("was not tested" in text for text in verdict.warnings)
 
 
-def test_the_time_without_a_leader_after_a_loss_is_the_locks_stall():
+def test_the_time_without_a_lock_holder_is_reported_as_the_stall_of_the_lock():
     lost = [(5.5, 0, "FLEET", "lock", "LOCK_LOST"), (7.5, 2, "FLEET", "lock", "")]
     plan = replace(plan_of("lock.stall<1s,lock.failures<2", "listed"), has_fleet=True)
     verdict = judge(ledger_of(*lost), RESTART, plan)
@@ -132,7 +132,7 @@ def test_key_value_users_get_no_breakdown_by_request_name():
 
 
 @pytest.mark.parametrize(("routes", "is_shown"), [(FLEET, True), ([("POST", "kv:get"), ("POST", "kv:set")], False)])
-def test_the_terminal_shows_the_busiest_nodes_memory_except_for_the_key_value_users(routes, is_shown):
+def test_the_terminal_shows_node_memory_for_a_fleet_but_not_for_key_value_users(routes, is_shown):
     profile = Profile(nodes={"n1": NodeProfile(cpu=0.3, memory_bytes=50 << 20)})
     result = msgspec.structs.replace(verdict_of(routes=routes).result, profile=profile)
     assert ("memory 50 MiB" in profile_text.terminal_lines(result)[-1].text) is is_shown
@@ -170,7 +170,7 @@ def test_an_invalid_cpu_or_memory_requirement_is_refused_with_an_example(text):
         parse_requirement(text)
 
 
-def test_a_requirement_on_the_stall_of_an_expiry_is_refused():
+def test_a_stall_requirement_on_key_expiries_is_refused():
     with pytest.raises(ValueError, match=r"use expiry\.max"):
         check_names(parse_requirement("expiry.stall<1s"), ["expiry"])
 
@@ -199,7 +199,7 @@ def test_failure_messages_have_secrets_masked_and_are_limited_in_number_and_leng
 
 
 @pytest.mark.parametrize("kind", [Exception, RuntimeError])
-def test_a_password_in_a_connection_string_is_in_neither_the_code_nor_the_text_of_a_failure(kind):
+def test_a_password_in_an_exception_is_masked_in_the_failure_code_and_message(kind):
     error = kind("no login with password=hunter2 " + "x" * replies.CODE_CHARACTERS_MAX)
     code = replies.code_of(error, None)
     text = replies.message_of(error, code)
@@ -208,7 +208,7 @@ def test_a_password_in_a_connection_string_is_in_neither_the_code_nor_the_text_o
 
 
 @pytest.mark.parametrize(("silent_s", "is_warned"), [(0.5, False), (9, True)])
-def test_a_user_class_that_sends_no_requests_gets_a_warning_that_suggests_is_listener(silent_s, is_warned):
+def test_a_user_class_that_sends_no_requests_causes_a_warning_with_advice(silent_s, is_warned):
     verdict = verdict_of(change=lambda worker: worker.users.update(w=Users(silent_classes=[("Ear", silent_s)])))
     assert any("Ear" in text and "is_listener = True" in text for text in verdict.warnings) is is_warned
 
@@ -234,7 +234,7 @@ def test_too_many_fleet_instances_per_process_cause_a_warning():
     assert "use --processes 4" in next(blind_spots.of_instances(1000, 2)).text
 
 
-def test_keys_that_have_long_outlived_their_ttl_at_the_end_are_a_warning():
+def test_keys_that_still_exist_long_after_their_ttl_cause_a_warning():
     assert not [*blind_spots.of_expiries([-5, 0.5])]
     (caveat,) = blind_spots.of_expiries([-5, 0.5, 4, 12])
     assert "lacks 2 keys" in caveat.text

@@ -9,7 +9,7 @@ from tests.loadtests.scripted import Route, Script, played
 
 
 @pytest.mark.parametrize(("events", "has_names", "has_all"), [(1, True, True), (11, False, True), (14, False, False)])
-def test_each_event_keeps_its_row_on_the_screen_and_other_results_are_dropped_to_fit(
+def test_the_terminal_summary_drops_other_lines_to_keep_a_row_for_each_event(
     events: int, has_names: bool, has_all: bool
 ) -> None:
     routes = (Route("GET", "look", 0.01, 0.1), Route("POST", "buy", 0.01, 0.1))

@@ -96,7 +96,7 @@ def test_latency_is_broken_down_by_the_node_that_answered():
         ("/checkout", "linearizable", Quantity.FSYNC, "unclear"),
     ],
 )
-def test_a_delay_is_diagnosed_as_the_cause_only_for_requests_that_wait_for_it(name, level, quantity, cause):
+def test_a_disk_or_network_delay_is_blamed_only_for_request_types_that_depend_on_it(name, level, quantity, cause):
     assert result_of([(name, "n1", 100, 12)], {"all": {quantity: 0.01}}, level=level).diagnosis.cause == cause
 
 
@@ -126,7 +126,7 @@ def test_a_throttled_node_is_the_cause_only_if_requests_depend_on_it(throttled, 
 
 
 @pytest.mark.parametrize(("tail_ms", "cause"), [(30, "node-cpu"), (900, "unclear")])
-def test_rare_throttling_is_the_cause_only_of_a_small_tail_latency(tail_ms, cause):
+def test_rare_cpu_throttling_is_blamed_for_a_short_latency_tail_but_not_for_a_long_one(tail_ms, cause):
     requests = [("kv:set", "n1", 970, 2), ("kv:set", "n1", 30, tail_ms)]
     assert result_of(requests, {"n1": {Quantity.THROTTLED: 0.05}}, require="p99<20ms").diagnosis.cause == cause
 

@@ -77,7 +77,7 @@ def test_pauses_before_an_event_and_long_after_it_do_not_change_its_recovery_tim
     [((5, 0.8), 2.8), ((6, 0.8), 0.5), ((6, 1.3), 4.3), ((9, 0.8), 0.5), ((8.5, 1.3), math.inf)],
     ids=["soon", "later", "later and long", "at the end", "at the end and long"],
 )
-def test_a_short_pause_after_two_normal_seconds_is_a_stall_but_does_not_extend_recovery(
+def test_a_short_pause_does_not_extend_the_recovery_time_after_two_seconds_of_normal_service(
     pause: tuple[float, float], recovery_s: float
 ) -> None:
     verdict = played(Script((BUY,), (BUY,), "hangs", 0.5, is_open_loop=True, pauses=(pause,)), "recovery<1s,stall<1s")
@@ -94,7 +94,7 @@ def test_a_rare_route_that_is_always_slow_does_not_extend_the_recovery_time() ->
     assert finding.value == 0
 
 
-def test_another_routes_successes_hide_no_stall_and_the_table_names_the_route() -> None:
+def test_a_stall_of_one_route_is_reported_even_if_another_route_keeps_succeeding() -> None:
     verdict = played(Script((BUY, TRACK), (BUY,), "refuses", 6), "stall<3s,buy.stall<3s,track.stall<3s")
     assert [finding.value for finding in verdict.findings] == pytest.approx([6, 6, 0.01], abs=0.12)
     assert next(line for line in verdict.table(0) if line.startswith("1 ")).endswith("  buy")
@@ -139,7 +139,7 @@ def test_a_rare_request_name_counts_as_stalled_only_while_its_requests_fail(
 
 
 @pytest.mark.parametrize("others", ["GET", "POST"])
-def test_a_request_name_that_was_frequent_only_at_the_start_counts_as_rare_later(others: str) -> None:
+def test_a_request_that_is_frequent_only_at_the_start_is_treated_as_rare_when_measuring_stalls(others: str) -> None:
     logins = [(user / 50, 0.01, "") for user in range(50)]
     (finding,) = judged("stall<1s", *logins, (4, 0.3, "HTTP_503"), (9, 0.01, ""), others=others).findings
     assert finding.value == pytest.approx(0.3)
@@ -161,7 +161,7 @@ def test_a_stall_requirement_warns_if_requests_are_too_far_apart_to_test_it(requ
     assert (f"WARNING: {required} was not tested in event 1" in str(verdict.conclusion())) is warns
 
 
-def test_only_event_requirements_warn_that_the_cluster_received_no_requests() -> None:
+def test_a_stall_requirement_warns_if_the_application_sent_no_request_to_the_cluster() -> None:
     (warning,) = judged("p99<1s,stall<1s", unused_cluster="at all").warnings
     assert warning == "stall<1s was not tested: the application sent this cluster no request at all"
 
@@ -187,7 +187,7 @@ def test_a_requirement_excuses_only_the_failures_of_its_request_name_and_time_in
     assert judged(required, *((due_s, 0.01, "HTTP_503") for due_s in failed_s)).held is held
 
 
-def test_timeouts_count_in_a_percentile_however_many_refusals_there_are() -> None:
+def test_timeouts_still_raise_a_latency_percentile_despite_many_fast_refusals() -> None:
     verdict = judged("p99<1s,events.p99<1s", *[(4, 2, "TIMEOUT")] * 3, *[(4, 0.001, "BUSY")] * 500)
     assert [finding.value for finding in verdict.findings] == pytest.approx([2, 2], rel=0.001)
 
@@ -213,7 +213,7 @@ def test_adding_unanswered_requests_never_lowers_a_percentile_or_the_mean() -> N
             waits[rng.randrange(1, 100)] += rng.randrange(1, 5)
 
 
-def test_requests_before_the_measurement_count_only_in_requirements_that_name_them() -> None:
+def test_requests_before_the_measurement_count_only_in_requirements_on_their_request_name() -> None:
     ledger = Ledger(0)
     for _ in range(98):
         ledger.note(1, 0.002, "PUT", "seed", "")
@@ -258,7 +258,7 @@ def test_the_number_of_distinct_failure_codes_is_bounded() -> None:
         ("max<1s", True, 9, set(), 0),
     ],
 )
-def test_users_that_all_stop_early_are_reported_as_missing_load(
+def test_the_verdict_reports_missing_load_if_all_users_stop_early(
     required, wanted_users, stopped_s, causes, warnings
 ) -> None:
     ledger = Ledger(0)

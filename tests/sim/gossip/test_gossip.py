@@ -58,7 +58,7 @@ def test_a_member_paused_for_three_seconds_is_not_declared_failed(seed: int) -> 
     assert world.failures == []
 
 
-def test_a_member_paused_for_long_is_declared_failed_and_rejoins_with_a_new_incarnation() -> None:
+def test_a_member_is_declared_failed_during_a_long_pause_and_rejoins_afterwards() -> None:
     world = World(Settings(members=5, seed=1))
     world.run(10.0)
     host = world.running[0]
@@ -81,14 +81,14 @@ def test_the_two_sides_of_a_long_partition_merge_again_after_it_heals() -> None:
 
 
 @pytest.mark.slow
-def test_udp_loss_alone_causes_no_member_to_be_declared_failed_while_tcp_works() -> None:
+def test_udp_packet_loss_does_not_mark_any_member_as_failed_while_tcp_works() -> None:
     world = World(Settings(members=12, seed=3, loss=0.15))
     world.run(90.0)
     assert world.failures == []
 
 
 @pytest.mark.slow
-def test_lifeguard_reduces_false_failure_detections() -> None:
+def test_the_lifeguard_extensions_reduce_false_failure_detections() -> None:
     deaths = []
     for profile in (LAN, without_lifeguard(LAN)):
         world = World(Settings(members=12, seed=4, profile=profile, loss=0.35, tcp=False, settled=True))

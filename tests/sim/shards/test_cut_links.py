@@ -96,7 +96,7 @@ def test_every_node_serves_every_group_despite_a_cut_link(nodes: int, replicas: 
     run(plot, nodes, replicas)
 
 
-def test_the_nodes_of_a_flapping_link_get_no_leadership_back_until_it_is_stable() -> None:
+def test_nodes_on_a_flapping_link_do_not_become_leaders_again_until_the_link_is_stable() -> None:
     async def plot(world: World) -> None:
         one, other, third = leaders(world)
         for _ in range(3):
@@ -110,7 +110,7 @@ def test_the_nodes_of_a_flapping_link_get_no_leadership_back_until_it_is_stable(
     run(plot, hold_s=HOLD_S)
 
 
-def test_a_node_gets_its_leadership_back_at_once_only_after_its_first_restart() -> None:
+def test_a_node_regains_leadership_at_once_after_one_restart_but_not_after_a_second() -> None:
     async def plot(world: World) -> None:
         node = world.leader(2).me
         for is_first in (True, False):
@@ -144,7 +144,7 @@ def test_a_node_whose_outgoing_links_all_fail_reports_a_cut_link() -> None:
     run(plot)
 
 
-def test_nodes_know_the_groups_that_they_cannot_serve_if_no_leadership_can_move() -> None:
+def test_each_node_reports_the_groups_that_a_cut_link_keeps_it_from_serving() -> None:
     async def plot(world: World) -> None:
         _, second, third = leaders(world)
         world.links.sever([(second, third)])

@@ -73,7 +73,7 @@ def test_a_follower_read_of_a_key_locked_by_a_transaction_is_not_delayed_by_a_bu
     assert waited_s(ask) < SOON_S
 
 
-def test_the_first_poll_of_a_key_wait_at_a_follower_is_not_delayed_by_a_busy_leader() -> None:
+def test_waiting_for_a_key_at_a_follower_starts_promptly_even_if_the_leader_is_busy() -> None:
     async def ask(world: World, follower: str) -> None:
         async def poll(at: Process, deadline: float) -> None:
             local = at.sharding.routing.local[2]

@@ -73,7 +73,7 @@ def test_startup_is_not_complete_before_each_replica_has_caught_up(missed_writes
     play(plot, missed_writes)
 
 
-def test_startup_stops_waiting_for_a_leaderless_group_and_then_stays_complete() -> None:
+def test_startup_eventually_completes_even_if_one_group_has_no_leader() -> None:
     async def plot(world: World, node: str) -> None:
         lost_groups = {2}
         process = await restarted(world, node, lambda group, body: group in lost_groups)
@@ -103,7 +103,7 @@ def test_an_isolated_node_loads_its_replicas_but_does_not_complete_its_startup()
     play(plot)
 
 
-def test_time_spent_cut_off_does_not_shorten_the_startup_wait_for_a_groups_leader() -> None:
+def test_the_startup_timeout_for_a_groups_leader_excludes_time_in_which_the_node_is_cut_off() -> None:
     async def plot(world: World, node: str) -> None:
         lost_groups = {1, 2}
         process = await restarted(world, node, lambda group, body: group in lost_groups)
@@ -120,7 +120,7 @@ def test_time_spent_cut_off_does_not_shorten_the_startup_wait_for_a_groups_leade
 
 
 @pytest.mark.parametrize("missed_writes", [2, 50], ids=["entries", "snapshot"])
-def test_a_replica_in_contact_with_its_leader_serves_fresh_reads_only_after_catching_up(missed_writes: int) -> None:
+def test_a_restarted_replica_serves_reads_with_a_freshness_bound_only_after_catching_up(missed_writes: int) -> None:
     async def read(process: Process, deadline: float) -> str:
         try:
             await process.sharding.store.read([KEY], Level.NONE, deadline=deadline, freshness_s=1.0)
@@ -141,7 +141,7 @@ def test_a_replica_in_contact_with_its_leader_serves_fresh_reads_only_after_catc
 
 
 @pytest.mark.parametrize(("replicas", "is_needed"), [(5, True), (3, False)])
-def test_the_startup_of_a_new_member_waits_until_it_votes_in_the_groups_that_need_it(
+def test_a_new_member_finishes_startup_only_after_it_is_a_voter_in_the_groups_that_need_it(
     replicas: int, is_needed: bool
 ) -> None:
     world = World(0, nodes=3, delay_s=0.01, copy_rows=400, failed_after_s=60.0, storm_s=30.0)

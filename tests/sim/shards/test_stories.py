@@ -34,9 +34,7 @@ HOLD = dict.fromkeys((2, 3), Part(held_prefix="k/"))
 
 
 @story
-async def test_two_attempts_with_one_id_get_the_same_answer_if_the_first_key_is_only_compared(
-    world: World, node: str
-) -> None:
+async def test_concurrent_retries_of_a_transaction_across_groups_get_the_same_answer(world: World, node: str) -> None:
     guard = Compare(FIRST, CompareTarget.REVISION, Relation.NOT_EQUAL, 0)
     command = transactions.command_of(Transaction([guard], [world.clients.command(Op.SET, SECOND)]))
     request = world.clients.request([command], has_id=True)
@@ -213,7 +211,9 @@ async def test_counts_and_folder_listings_wait_for_a_prepared_transaction(world:
 
 
 @story
-async def test_a_remote_count_that_outlasts_one_attempt_still_counts_a_single_snapshot(world: World, node: str) -> None:
+async def test_a_count_that_is_retried_at_another_node_still_sees_one_consistent_snapshot(
+    world: World, node: str
+) -> None:
     keys = ("k/{t}a0", "k/{t}b0")
     await world.operator.move(MoveOrder(2, [slot_of(keys[0])]))
     with pytest.MonkeyPatch.context() as patch:

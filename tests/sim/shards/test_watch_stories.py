@@ -63,7 +63,9 @@ def cut(world: World, node: str, others: list[str]) -> list[tuple[str, str]]:
 
 @pytest.mark.slow
 @story
-async def test_watch_mirrors_are_dropped_without_watchers_and_refilled_in_chunks(world: World, node: str) -> None:
+async def test_a_nodes_copy_of_remote_watch_history_is_dropped_when_unused_and_refetched_in_chunks(
+    world: World, node: str
+) -> None:
     reader = Reader(world, node)
     with patch.object(sharded_feed, "LINGER_S", 0.5):
         reader.feed.audience = lambda: 1
@@ -97,9 +99,7 @@ async def test_a_watch_can_resume_at_a_node_that_has_never_reached_one_of_the_gr
 
 @pytest.mark.slow
 @story
-async def test_an_unreachable_group_repeatedly_ends_watches_until_it_is_reachable_again(
-    world: World, node: str
-) -> None:
+async def test_watches_keep_being_closed_with_an_error_while_a_group_is_unreachable(world: World, node: str) -> None:
     reader = Reader(world, node)
     await reader.begin()
 
@@ -125,7 +125,7 @@ async def test_an_unreachable_group_repeatedly_ends_watches_until_it_is_reachabl
 
 
 @story
-async def test_a_node_that_may_have_missed_a_token_revocation_delivers_no_new_watch_events(
+async def test_a_node_cut_off_from_token_updates_delivers_no_watch_events_until_it_reconnects(
     world: World, node: str
 ) -> None:
     row = Command(Op.SET, f"{ROW_PREFIX}shop", "")

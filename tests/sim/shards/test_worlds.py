@@ -62,7 +62,7 @@ def test_a_seed_gives_the_same_simulation_in_every_process() -> None:
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
-def test_a_mutant_breaks_its_invariant(mutant: Mutant) -> None:
+def test_the_simulation_detects_the_bug_injected_by_each_mutant(mutant: Mutant) -> None:
     first = LATE_SEEDS.get(mutant.name, 0)
     assert mutant.caught([*range(first, 100), *range(first)]) is not None
 

@@ -55,14 +55,14 @@ def test_a_client_with_one_address_learns_the_members_with_its_second_call(nodes
 
 
 @pytest.mark.parametrize("beginning", BEGINNINGS)
-def test_a_client_with_one_address_learns_the_members_when_it_starts_a_long_operation(nodes, beginning):
+def test_a_client_with_one_address_discovers_all_members_when_it_starts_a_long_request(nodes, beginning):
     with Client(address_of(leading(nodes)), PATIENCE_S) as client, BEGINNINGS[beginning](client, "sync"):
         eventually(lambda: ports_known_to(client), ports_of(nodes))
 
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("beginning", BEGINNINGS)
-async def test_an_async_client_with_one_hostname_learns_the_members_on_a_long_operation(nodes, beginning):
+async def test_an_async_client_with_one_hostname_discovers_all_members_when_it_starts_a_long_request(nodes, beginning):
     client = AsyncClient(address_of(leading(nodes), "localhost"), PATIENCE_S)
     async with client, BEGINNINGS[beginning](client, "async"):
         await asyncio.to_thread(eventually, lambda: ports_known_to(client), ports_of(nodes))
@@ -97,7 +97,7 @@ def test_a_new_client_keeps_working_after_the_node_at_its_only_address_dies(star
         assert client.get("a") == "3"
 
 
-def test_a_non_blocking_acquire_granted_late_by_a_frozen_node_holds_the_lock_only_briefly(start, monkeypatch):
+def test_a_lock_granted_after_the_client_has_given_up_expires_quickly(start, monkeypatch):
     node = start("n1")
     with Client(address_of(node), PATIENCE_S) as client:
         with client.lock("earlier"):  # It leaves a connection open, which the frozen node will read.

@@ -37,7 +37,7 @@ def client(addresses):
         yield client
 
 
-def test_each_key_and_folder_counts_once_while_slots_move(client):
+def test_each_key_and_folder_is_counted_exactly_once_while_slots_move(client):
     client.batch([Set("tree/3.leaf", "v"), *(Set(f"tree/{number % 7}/{number}", "v") for number in range(700))])
     folders, rng = [f"tree/{number}/" for number in range(7)], random.Random(1)
     with ThreadPoolExecutor(1) as pool:
@@ -53,7 +53,7 @@ def test_each_key_and_folder_counts_once_while_slots_move(client):
     assert ([item.key for item in scan], scan.folders) == (["tree/3.leaf"], folders)
 
 
-def test_waits_and_a_watch_follow_their_key_to_other_groups(client):
+def test_waits_and_watches_on_a_key_keep_working_when_the_key_moves_to_another_group(client):
     with ThreadPoolExecutor(4) as pool, client.watch(key="moved") as events:
         revision = 0
         for group in (2, 3, 1):

@@ -65,7 +65,7 @@ EXAMPLES = {
 OF_NODES = {Op.CLOCK, Op.SHARD}
 
 
-def test_each_op_has_an_example():
+def test_each_command_type_has_an_example_in_the_test_table():
     assert EXAMPLES.keys() == set(Op) - OF_NODES
 
 
@@ -370,7 +370,7 @@ def route_of(row):
     return f"{method} {target.partition('?')[0]}"
 
 
-def test_each_op_and_each_key_or_lock_route_has_a_row_in_the_test_table():
+def test_the_test_table_covers_every_command_type_and_every_key_and_lock_route():
     assert ROWS.keys() >= EXAMPLES.keys()
     assert set(map(route_of, ROWS.values())) == {re.sub(r"{\w+}", "KEY", route) for route in (*KEYS, *LOCKS)}
 

@@ -64,7 +64,7 @@ def test_the_member_with_the_lowest_memory_limit_limits_the_store_until_it_is_re
 
 
 @pytest.mark.slow
-def test_the_groups_and_a_watch_share_one_budget_for_history(start: Start) -> None:
+def test_all_groups_and_watches_of_a_node_share_one_memory_limit_for_history(start: Start) -> None:
     node = start("n1", "--groups", "3", "--state-bytes-max", "32MiB")
     eventually(lambda: [group["slots"] > 80 for group in node.ask("GET", "/status").json["groups"]], [True] * 3)
     with Client(node.ready["rest"], PATIENCE_S) as client, client.watch() as events:

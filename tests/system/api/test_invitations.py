@@ -20,7 +20,7 @@ def nodes_asked(addresses, key, **settings):
     return {event.node for event in events[GETS:] if event.node}
 
 
-def test_small_gets_go_to_the_leader_unless_the_client_spreads_them(start):
+def test_reads_of_small_values_go_to_the_leader_unless_the_client_is_told_to_spread_reads(start):
     addresses = [node.ready["rest"] for node in cluster(start, 3)]
     with Client(addresses, timeout=30) as client:
         client.set("small", "v")

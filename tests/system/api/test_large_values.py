@@ -15,7 +15,7 @@ KEY, VALUE = "\x01" * KEY_BYTES_MAX, "\0" * VALUE_BYTES_MOST
 
 
 @pytest.mark.asyncio
-async def test_a_maximum_size_value_of_zero_bytes_survives_every_read_export_and_import(start, tmp_path):
+async def test_a_maximum_size_value_full_of_null_bytes_survives_reads_export_and_import(start, tmp_path):
     flags = ("--value-bytes-max", str(VALUE_BYTES_MOST), "--on-follower", "forward")
     follower = cluster(lambda name, *more, **options: start(name, *flags, *more, **options), 2)[1].ready["rest"]
     reach = ("--nodes", follower, "--timeout", 60)

@@ -51,7 +51,7 @@ def run(library, command, folder):
 
 
 @pytest.mark.parametrize("library", COMMANDS)
-def test_common_http_libraries_can_set_get_compare_watch_and_be_redirected_at_a_follower(nodes, library):
+def test_common_http_libraries_work_against_a_follower_with_their_default_settings(nodes, library):
     follower = nodes[leading(nodes) is nodes[0]]
     follower.settled("DELETE", "/v1/kv/k?forward=1")
     assert follower.settled("GET", "/v1/kv/k").status == 404

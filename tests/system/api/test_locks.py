@@ -75,7 +75,7 @@ def test_a_lock_has_one_holder_at_a_time_while_leaders_die(start: Start) -> None
     assert len({each["digest"] for each in digests if each["index"] == digests[0]["index"]}) == 1
 
 
-def test_a_follower_forwards_a_batch_of_renewals(start: Start) -> None:
+def test_a_follower_forwards_a_batch_of_lock_renewals_to_the_leader(start: Start) -> None:
     nodes = cluster(start, 2, "--groups", "2", "--on-follower", "forward")
     with Client([address(node) for node in nodes], PATIENCE_S) as client:
         tokens = {name: client._ask(locks.ask(name, "me", 600, 0, "", name), PATIENCE_S).token for name in "abc"}
@@ -87,7 +87,7 @@ def test_a_follower_forwards_a_batch_of_renewals(start: Start) -> None:
         assert [client.lock_state(name).holder.ttl > 600 for name in "abc"] == [True, False, True]
 
 
-def test_the_lock_of_a_killed_holder_passes_on_after_its_ttl(start: Start) -> None:
+def test_a_waiter_gets_the_lock_of_a_killed_holder_after_the_ttl(start: Start) -> None:
     node = start("n1")
     script = (
         "import sys, time; from dkv.client import Client\n"
@@ -131,7 +131,7 @@ def test_async_tasks_keep_their_lock_while_the_event_loop_is_blocked_beyond_the_
     assert tokens[0] != tokens[1]
 
 
-def test_a_holder_that_cannot_renew_its_lock_gets_on_lost_and_a_lock_lost_error(start: Start) -> None:
+def test_a_lock_that_cannot_be_renewed_calls_the_loss_callback_and_raises_an_error(start: Start) -> None:
     node = start("n1")
     told = threading.Event()
     with Client(address(node), timeout=5) as client:
@@ -194,7 +194,7 @@ def test_dkv_lock_runs_a_command_under_the_lock_and_returns_its_exit_code(start:
 
 
 @pytest.mark.real_starts
-def test_dkv_lock_forwards_signals_to_its_command_and_ends_it_if_the_lock_is_lost(start: Start) -> None:
+def test_the_lock_command_forwards_signals_to_its_job_and_stops_the_job_if_the_lock_is_lost(start: Start) -> None:
     node = start("n1")
     command = Command(node)
     script = "trap 'echo told; exit 5' USR1; echo ready; while :; do sleep 0.1; done"
@@ -220,7 +220,7 @@ STUBBORN = "trap '' TERM; setsid -f sh -c 'echo $$; exec sleep 100'; sleep 100"
 
 @pytest.mark.parametrize("fate", ["cut off", "killed", "stopped", "its watchdog is killed"])
 @pytest.mark.real_starts
-def test_a_job_and_its_children_are_dead_before_the_lock_passes_on(start: Start, fate: str) -> None:
+def test_a_job_and_its_child_processes_are_dead_before_the_next_holder_gets_the_lock(start: Start, fate: str) -> None:
     node = start("n1")
     runner = Command(node).begin("jobs", "--ttl", "4", "--", "sh", "-c", STUBBORN)
     assert runner.stdout is not None
@@ -275,7 +275,7 @@ def test_a_job_under_dkv_lock_can_read_from_the_terminal_although_its_stdin_is_a
         os.close(terminal)
 
 
-def test_a_waiting_dkv_lock_survives_an_outage_and_dkv_unlock_stops_its_job(start: Start, tmp_path) -> None:
+def test_the_lock_command_waits_through_an_outage_and_the_unlock_command_stops_its_job(start: Start, tmp_path) -> None:
     node = start("n1", rest=f"127.0.0.1:{free_pair()[0]}")
     rest, began = address(node), tmp_path / "began"
     held = node.settled("PUT", "/v1/locks/jobs?id=dead&ttl=3600").json["token"]

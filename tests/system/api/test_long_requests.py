@@ -154,7 +154,7 @@ ENDINGS = {
 
 
 @pytest.mark.parametrize("ending", ENDINGS.values(), ids=ENDINGS)
-def test_each_kind_of_long_request_has_the_expected_outcome_for_each_way_of_ending(ending, nodes, start):
+def test_each_kind_of_long_request_gives_the_expected_result_however_it_is_ended(ending, nodes, start):
     nodes = cluster(start, ending.own_nodes, *FORWARDING) if ending.own_nodes else nodes
     expected = {
         (by, kind, place): getattr(ending, "lock" if kind == "election" else kind)

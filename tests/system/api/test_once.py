@@ -59,7 +59,7 @@ def test_a_retry_during_another_clients_bulk_load_gets_its_original_answer(
         assert bob.get("owner") == "bob"
 
 
-def test_a_retry_whose_id_is_forgotten_ends_as_unknown_also_after_a_restart(
+def test_a_retry_has_an_unknown_outcome_if_the_cluster_has_forgotten_its_request_id(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = start("n1")
@@ -82,7 +82,7 @@ def test_a_retry_whose_id_is_forgotten_ends_as_unknown_also_after_a_restart(
         assert [bob.get(key) for key in ("owner", "idle", "new")] == ["bob", "after", "bob"]
 
 
-def test_multi_group_writes_work_after_an_id_table_overflow_and_are_never_applied_twice(
+def test_writes_across_groups_are_never_applied_twice_after_the_request_id_table_overflows(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     keys = [f"k/{number}" for number in range(12)]

@@ -114,13 +114,13 @@ def node_stops(proxied):
     assert [(each["code"], each["retryable"]) for each in errors] == [("SHUTTING_DOWN", True)] * 3
 
 
-def test_long_requests_behind_a_proxy_end_correctly_on_answer_timeout_hangup_and_stop(behind):
+def test_long_requests_behind_a_proxy_end_the_same_way_as_without_a_proxy(behind):
     proxied = behind()
     for ending in (answer_comes, time_is_over, caller_hangs_up, node_stops):
         ending(proxied)
 
 
-def test_only_waits_outlast_the_short_proxy_timeouts_and_a_frozen_node_gives_an_error(behind):
+def test_wait_requests_outlast_the_short_proxy_timeout_for_ordinary_requests(behind):
     proxied = behind(hurried)
     answered, frozen = (proxied.send("GET", f"/v1/wait/{key}?timeout=1h") for key in "ab")
     time.sleep(SHORT_S + 0.5)

@@ -74,7 +74,7 @@ def call_until_closed(soak, port):
 @pytest.mark.breaks_connections
 @pytest.mark.usefixtures("planted")
 @pytest.mark.parametrize("is_secured", [False, True], ids=["plain", "secured"])
-def test_a_failed_assertion_ends_its_connection_and_is_counted_on_every_port(tmp_path, is_secured):
+def test_a_failed_assertion_in_a_connection_handler_closes_only_that_connection(tmp_path, is_secured):
     if is_secured:  # Without a token nothing is written, so the lane sends at once.
         places = [place for place, port in PLACES.items() if port == "rest" and "Lane.send" not in place]
     else:

@@ -98,7 +98,7 @@ def example(page: str, language: str, word: str) -> str:
         ('client.delete_prefix("con")', {}),
     ],
 )
-def test_the_mirror_example_of_the_manual_follows_every_kind_of_change(
+def test_the_manuals_example_of_a_local_copy_stays_in_sync_after_every_kind_of_change(
     start: Start, change: str, copy: dict[str, str]
 ) -> None:
     node = start("n1")

@@ -24,7 +24,7 @@ def dkv(*words):
     return subprocess.run(command, capture_output=True, text=True, timeout=2 * PATIENCE_S, check=False).stdout
 
 
-def test_a_sharded_cluster_with_tokens_serves_across_a_cut_and_reports_it(testbed):
+def test_a_sharded_cluster_with_tokens_keeps_serving_despite_a_cut_link_and_reports_the_link(testbed):
     testbed.verb("up", "3", "-d", "--groups", "per-node", "--tokens")
     addresses = testbed.addresses
     token_file = testbed.run_dir.path / "cluster.secrets" / "root.token"
@@ -53,7 +53,7 @@ def test_a_sharded_cluster_with_tokens_serves_across_a_cut_and_reports_it(testbe
     eventually(lambda: status().splitlines()[-1], verdict)
 
 
-def test_the_testbed_reports_the_nodes_of_a_cut_link_as_unstable_and_avoided(testbed):
+def test_the_testbed_reports_the_nodes_at_both_ends_of_a_cut_link_as_unstable(testbed):
     testbed.verb("up", "3", "-d", "--groups", "per-node")
 
     def unstable():

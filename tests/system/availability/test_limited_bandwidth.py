@@ -82,7 +82,7 @@ def test_a_catch_up_larger_than_the_send_queue_does_not_overflow_it(testbed, tmp
     assert not [path for path in testbed.run_dir.path.glob("nodes/*/stderr.log") if "send queue" in path.read_text()]
 
 
-def test_add_waits_beyond_its_timeout_while_the_join_makes_progress(testbed, monkeypatch):
+def test_adding_a_node_does_not_time_out_while_the_join_makes_progress(testbed, monkeypatch):
     monkeypatch.setattr(membership, "CHANGE_S", 2 * SHORT_S)
     testbed.up(1)
     said = []
@@ -112,7 +112,7 @@ def leave_by_dkv(testbed, name):
 
 
 @pytest.mark.parametrize("leave", [leave_by_testbed, leave_by_dkv])
-def test_leave_waits_for_a_replica_to_move_and_reads_are_not_blocked_meanwhile(testbed, monkeypatch, leave):
+def test_a_leaving_node_waits_for_its_replica_to_move_without_blocking_reads(testbed, monkeypatch, leave):
     monkeypatch.setattr(membership, "CHANGE_S", SHORT_S)
     monkeypatch.setattr(commands, "CHANGE_TIMEOUT_S", SHORT_S)
     testbed.verb("up", "3", "-d", "--groups", "2", "--replicas", "2")

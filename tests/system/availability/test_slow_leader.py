@@ -22,7 +22,7 @@ def speed_after_a_write(client, node):
     return node.ask("GET", "/status").json["speed"]
 
 
-def test_a_leader_with_a_slow_disk_hands_over_but_stays_if_an_operator_chooses_it(start):
+def test_a_leader_with_a_slow_disk_hands_over_unless_an_operator_made_it_the_leader(start):
     nodes = cluster(start, 3, "--fault-port", "0")
     slow = leading(nodes)
     slow_down_disk(slow)
@@ -38,7 +38,7 @@ def test_a_leader_with_a_slow_disk_hands_over_but_stays_if_an_operator_chooses_i
         assert leading(nodes) is slow
 
 
-def test_on_slow_leader_stay_keeps_a_leader_with_a_slow_disk(start):
+def test_a_leader_with_a_slow_disk_stays_if_configured_to_stay(start):
     nodes = cluster(start, 3, "--fault-port", "0", "--on-slow-leader", "stay")
     slow = leading(nodes)
     slow_down_disk(slow)

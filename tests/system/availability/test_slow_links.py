@@ -66,7 +66,7 @@ def dkv(address, *words, lines=LINE):
     return subprocess.run(command, input=lines, capture_output=True, text=True, timeout=SLOW_TIMEOUT_S / 2)
 
 
-def test_an_import_waits_for_a_slow_link(start):
+def test_an_import_over_a_slow_link_does_not_time_out(start):
     node = start("n1")
     with slow_link(node, "up") as address:
         result = dkv(address, "import")
@@ -85,7 +85,7 @@ def test_an_import_sent_to_a_follower_is_redirected_before_its_data_is_uploaded(
     assert leader.get("899") == "v" * 1000
 
 
-def test_an_export_waits_for_a_slow_link(start):
+def test_an_export_over_a_slow_link_does_not_time_out(start):
     node = start("n1")
     node.put("k", VALUE)
     with slow_link(node, "down") as address:
@@ -114,7 +114,7 @@ def test_an_explicit_timeout_ends_a_slow_transfer_even_if_it_makes_progress(star
 
 
 @pytest.mark.parametrize(("command", "direction"), [("import", "up"), ("export", "down")])
-def test_an_import_or_export_of_many_small_values_may_take_longer_than_its_timeout(start, command, direction):
+def test_the_timeout_does_not_limit_the_total_time_of_an_import_or_export_of_small_values(start, command, direction):
     node = start("n1")
     if command == "export":
         assert dkv(node.ready["rest"], "import", lines=SMALL_FILE).returncode == 0
@@ -124,14 +124,14 @@ def test_an_import_or_export_of_many_small_values_may_take_longer_than_its_timeo
     assert len(dkv(node.ready["rest"], "export").stdout.splitlines()) == 900
 
 
-def test_an_import_exits_as_unreachable_instead_of_unknown_if_no_node_runs(start):
+def test_an_import_exits_with_the_code_for_unreachable_if_no_node_is_running(start):
     node = start("n1")
     node.end(signal.SIGKILL)
     result = dkv(node.ready["rest"], "import", lines=SMALL_FILE)
     assert result.returncode == ClientExit.UNREACHABLE, result.stderr
 
 
-def test_an_import_does_not_wait_for_a_node_that_hangs(start):
+def test_an_import_to_a_frozen_node_fails_and_says_from_which_line_to_resume(start):
     node = start("n1")
     node.child.send_signal(signal.SIGSTOP)
     result = dkv(node.ready["rest"], "import")
@@ -139,7 +139,7 @@ def test_an_import_does_not_wait_for_a_node_that_hangs(start):
     assert "--from-line 1" in result.stderr
 
 
-def test_an_import_does_not_wait_for_a_lost_majority(start):
+def test_an_import_fails_promptly_if_the_cluster_loses_its_majority(start):
     nodes = cluster(start, 2, "--on-follower", "forward")
     leader = leading(nodes)
     (follower,) = [node for node in nodes if node is not leader]
@@ -155,7 +155,7 @@ def test_an_import_does_not_wait_for_a_lost_majority(start):
     assert "--from-line" in errors
 
 
-def test_an_export_waits_for_a_slow_link_between_nodes(start):
+def test_an_export_does_not_time_out_on_a_slow_link_between_nodes(start):
     nodes = {node.name: node for node in cluster(start, 2, "--groups", "2", "--replicas", "1", "--fault-port", "0")}
 
     def table():
@@ -176,7 +176,7 @@ def test_an_export_waits_for_a_slow_link_between_nodes(start):
     assert json.loads(result.stdout) == {"key": key, "val": VALUE}
 
 
-def test_an_import_does_not_wait_for_the_lost_majority_of_one_group(testbed):
+def test_an_import_fails_promptly_if_one_group_loses_its_majority(testbed):
     testbed.verb("up", "5", "-d", "--groups", "3", "--replicas", "3")
     lines = "".join(json.dumps({"key": f"k/{number}", "val": "v" * 50}) + "\n" for number in range(4000))
     command = [sys.executable, "-m", "dkv", "import", "--nodes", ",".join(testbed.addresses)]

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.slow
 FILES = ("manifest.json", "plan.json", "operations.jsonl", "history.jsonl", "faults.jsonl", "nodes.jsonl")
 
 
-def test_a_short_run_is_valid_and_its_replay_has_the_same_plan_and_operations(tmp_path: Path) -> None:
+def test_a_short_chaos_run_passes_and_a_replay_has_the_same_plan_and_operations(tmp_path: Path) -> None:
     options = ("--nodes", "3", "--time", "8", "--seed", "7", "--faults", "kill,partition", "--network", "hook")
     code, told = chaos(tmp_path / "run", *options)
     assert (code, told["validity"]) == (0, "valid"), told
@@ -74,7 +74,7 @@ def test_a_run_that_is_ended_by_a_signal_gives_no_verdict_and_leaves_no_processe
     assert not [line for line in words if any(str(tmp_path) in word for word in line)]
 
 
-def test_a_run_with_slow_cpu_faults_records_the_answering_node_of_each_success(tmp_path: Path) -> None:
+def test_a_run_with_slow_cpu_faults_records_which_node_answered_each_successful_request(tmp_path: Path) -> None:
     options = ("--nodes", "3", "--time", "5", "--seed", "1", "--rate", "60", "--backups", "0", "--network", "hook")
     code, told = chaos(tmp_path / "run", *options, "--faults", "slow-cpu", "--every", "2s", "--workload", "client")
     assert (code, told["validity"]) == (0, "valid"), told

@@ -59,6 +59,6 @@ def test_a_node_that_lists_an_extra_voter_is_a_violation(tmp_path, groups, start
 
 
 @pytest.mark.parametrize("options", [(), ("--groups", "2", "--production")], ids=["plain", "sharded production"])
-def test_a_violation_for_differing_digests_names_the_key_that_differs(tmp_path, options):
+def test_the_report_names_the_differing_key_if_replicas_have_different_data(tmp_path, options):
     check = violations(tmp_path, OWN_VALUE, "--workload", "set", *options)["committed prefix"]
     assert check.get("key", "").endswith("}stray"), check["sentence"]

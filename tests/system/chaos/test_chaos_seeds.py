@@ -18,7 +18,7 @@ SEEDS = {
 machine it would outlast the other faults, and the verdict would be unknown."""
 
 
-def test_each_increment_counts_once_through_kills_and_moves(tmp_path: Path) -> None:
+def test_each_increment_is_applied_once_despite_leader_kills_and_slot_moves(tmp_path: Path) -> None:
     options = ("--nodes", "3", "--groups", "3", "--time", "12", "--rate", "60", "--seed", "1", "--network", "hook")
     code, told = chaos(tmp_path / "run", *options, "--workload", "incr", "--faults", "kill-leader,move-slots,rough")
     assert (code, told["validity"]) == (0, "valid"), told["sentence"]
@@ -38,7 +38,7 @@ def test_nothing_acknowledged_is_lost_and_no_read_is_stale(seed: int, tmp_path: 
     assert "certificates renewed" not in [check["name"] for check in told["checks"]]
 
 
-def test_tls_and_tokens_hold_through_faults_and_for_a_node_that_joins(tmp_path: Path) -> None:
+def test_a_chaos_run_with_tls_and_tokens_passes_despite_faults_and_a_joining_node(tmp_path: Path) -> None:
     """Each client shakes hands with each node anew after a timeout. With five nodes and ten clients, a starved testbed
     does nothing else. So there are few of both, and this seed's clients wait 2.4 s."""
     options = ("--nodes", "3", "--clients", "3", "--time", "20", "--rate", "50", "--seed", "63", "--tls", "--tokens")

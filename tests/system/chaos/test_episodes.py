@@ -37,7 +37,7 @@ def verdict_of(path, steps, node_command=None):
     return execute((plan.with_episodes(drawn, episodes), operations), path, setting)
 
 
-def test_healthy_nodes_serve_after_a_missed_replacement_and_an_interrupted_election(tmp_path):
+def test_a_chaos_run_passes_when_a_node_is_replaced_during_an_isolation_and_votes_are_dropped(tmp_path):
     steps = (
         ISOLATE_A_FOLLOWER,
         Step(number=2, episode=1, activity=Activity.REPLACEMENT, faults=(NodeFault.KILLED,)),
@@ -50,7 +50,7 @@ def test_healthy_nodes_serve_after_a_missed_replacement_and_an_interrupted_elect
 
 
 @pytest.mark.plain
-def test_a_removal_that_costs_the_majority_is_a_violation(tmp_path):
+def test_removing_a_node_is_a_violation_if_the_cluster_loses_its_majority_as_a_result(tmp_path):
     mutant = node_with("removal-counts-dead-voters")
     verdict = verdict_of(tmp_path, (ISOLATE_A_FOLLOWER, Step(number=2, episode=1, activity=Activity.REMOVAL)), mutant)
     assert verdict.sentence.startswith("changes keep a majority: "), verdict.sentence
@@ -58,14 +58,14 @@ def test_a_removal_that_costs_the_majority_is_a_violation(tmp_path):
 
 
 @pytest.mark.plain
-def test_wrong_voters_after_a_snapshot_are_a_violation(tmp_path):
+def test_an_outdated_voter_list_after_a_snapshot_install_is_a_violation(tmp_path):
     steps = (ISOLATE_A_FOLLOWER, Step(number=2, episode=1, activity=Activity.JOIN, trims_log=True))
     verdict = verdict_of(tmp_path, steps, node_with("snapshot-keeps-old-voters"))
     assert verdict.validity == "invalid"
     assert "names the voters" in verdict.sentence
 
 
-def test_small_limits_make_real_nodes_catch_up_in_several_appends(tmp_path):
+def test_small_message_size_limits_make_a_node_catch_up_in_several_append_messages(tmp_path):
     steps = (
         Step(number=1, episode=1, keeps_leader=False, requests=12),
         Step(number=2, episode=1, activity=Activity.REQUESTS, obstacle=Obstacle.CUT, requests=12),

@@ -45,7 +45,7 @@ def test_a_cluster_with_tokens_is_upgraded_from_0_5_and_sharded_without_client_e
 
 
 @pytest.mark.parametrize("scenario", ["restore --tls --tokens", "recover --groups 3"])
-def test_a_restored_or_recovered_cluster_has_the_data_and_never_mixes_with_the_old_one(
+def test_a_restored_or_recovered_cluster_has_the_data_and_stays_separate_from_the_old_cluster(
     tmp_path: Path, scenario: str
 ) -> None:
     checks = valid(tmp_path / "run", *scenario.split())

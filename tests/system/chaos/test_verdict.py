@@ -129,18 +129,18 @@ def test_a_healthy_history_has_no_violations_and_its_operations_are_counted() ->
     assert (verdict.acknowledged, verdict.refused, verdict.unknown, verdict.reads) == (5, 1, 2, 4)
 
 
-def test_a_recorder_that_was_stopped_leaves_unknown_outcomes() -> None:
+def test_a_write_without_a_recorded_end_counts_as_an_unknown_outcome() -> None:
     cut = deed(5, "set", "s", "9", (12, 13))[:1]
     assert judge(with_deed(cut)).violations == ()
     assert judge(with_deed(cut, deed(6, "get", "s", "9", (14, 15), revision=20))).violations[0].kind is Kind.LOST
 
 
 @pytest.mark.parametrize(("kind", "damaged"), VIOLATIONS.values(), ids=VIOLATIONS)
-def test_each_seeded_violation_is_detected(kind: Kind, damaged: Record) -> None:
+def test_each_deliberately_inserted_violation_is_detected(kind: Kind, damaged: Record) -> None:
     assert kind in {violation.kind for violation in judge(damaged).violations}, str(judge(damaged))
 
 
-def test_every_kind_of_violation_has_a_seeded_example() -> None:
+def test_every_kind_of_violation_has_an_example_in_the_test_table() -> None:
     assert {kind for kind, _ in VIOLATIONS.values()} == set(Kind)
 
 

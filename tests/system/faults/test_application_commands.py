@@ -43,7 +43,7 @@ def proxies(testbed: Testbed) -> list[psutil.Process]:
 
 
 @pytest.mark.real_starts
-def test_a_cluster_without_an_application_has_no_proxy(tmp_path) -> None:
+def test_the_application_proxy_starts_only_once_an_application_is_registered(tmp_path) -> None:
     testbed = Testbed(tmp_path / "run")
     testbed.verb("up", "1", "-d", "--no-fault-port")
     try:
@@ -58,7 +58,7 @@ def test_a_cluster_without_an_application_has_no_proxy(tmp_path) -> None:
     wait(lambda: not proxy.is_running())
 
 
-def test_status_shows_application_faults_and_heal_warns_of_those_that_met_no_traffic(testbed: Testbed) -> None:
+def test_healing_warns_about_application_faults_that_affected_no_traffic(testbed: Testbed) -> None:
     address = address_of(testbed, "web")
     address_of(testbed, "idle")
     testbed.verb("app-reset", "web", "leader")
@@ -74,7 +74,7 @@ def test_status_shows_application_faults_and_heal_warns_of_those_that_met_no_tra
 
 
 @pytest.mark.parametrize("is_started_again", [False, True])
-def test_an_application_fault_that_is_lost_when_the_proxy_dies_is_reported(
+def test_status_and_heal_report_an_application_fault_that_was_lost_because_the_proxy_died(
     testbed: Testbed, is_started_again: bool
 ) -> None:
     port = int(address_of(testbed, "web").rpartition(":")[2])
@@ -90,7 +90,7 @@ def test_an_application_fault_that_is_lost_when_the_proxy_dies_is_reported(
     assert faults(testbed) == []
 
 
-def test_an_application_delay_replaces_the_previous_one_and_is_restored_after_a_load_test(testbed: Testbed) -> None:
+def test_a_new_application_delay_replaces_the_old_one_and_a_load_test_restores_the_faults(testbed: Testbed) -> None:
     address_of(testbed, "web")
     for delay in ("50ms", "20ms"):
         testbed.verb("app-slow", "web", delay)
@@ -103,7 +103,7 @@ def test_an_application_delay_replaces_the_previous_one_and_is_restored_after_a_
     assert faults(testbed) == before
 
 
-def test_cutting_the_example_shops_link_makes_it_miss_its_stall_requirement(testbed: Testbed, tmp_path) -> None:
+def test_the_example_shop_misses_its_stall_requirement_when_its_link_is_cut(testbed: Testbed, tmp_path) -> None:
     def listens() -> bool:
         with socket.socket() as probe:
             return probe.connect_ex(("127.0.0.1", port)) == 0

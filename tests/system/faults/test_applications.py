@@ -84,7 +84,7 @@ def test_nested_delays_add_up_in_each_direction(cluster, web):
         assert time.monotonic() - began_s >= 0.3
 
 
-def test_a_reset_fails_requests_at_the_selected_node_only(cluster, web):
+def test_a_connection_reset_fault_fails_only_requests_to_the_selected_node(cluster, web):
     with web.reset("leader") as (leader,):
         with pytest.raises(Unanswered, match=r"(?i)reset"):
             get(cluster, web.address(leader), "/livez")
@@ -107,7 +107,7 @@ async def test_writes_whose_replies_are_lost_are_applied_once(cluster, web, dire
     assert [direct.get(key) for key in keys] == [*"12345678"]
 
 
-def test_data_that_looks_like_addresses_passes_unchanged(cluster, web, direct):
+def test_the_proxy_does_not_rewrite_stored_values_that_look_like_node_addresses(cluster, web, direct):
     real = cluster.addresses[0]
     text = f'{{"rest":"{real}"}}\r\nLocation: http://{real}/\r\n\r\n'
     values = {"rest": real, text.partition("\r")[0]: text * 10_000}
@@ -120,7 +120,7 @@ def test_data_that_looks_like_addresses_passes_unchanged(cluster, web, direct):
 
 
 @plain_only
-def test_a_backup_through_a_link_is_intact(cluster, web, direct, tmp_path):
+def test_a_backup_through_the_application_proxy_is_intact(cluster, web, direct, tmp_path):
     direct.set("backed up", f'{{"rest":"{cluster.addresses[0]}"}}')
     command = [sys.executable, "-m", "dkv", "backup", tmp_path / "backup"]  # It verifies the checksums.
     environment = clean(DKV_NODES=",".join(web.addresses))
@@ -130,7 +130,7 @@ def test_a_backup_through_a_link_is_intact(cluster, web, direct, tmp_path):
 
 @plain_only
 @pytest.mark.skipif(shutil.which("curl") is None, reason="no curl on PATH")
-def test_curl_is_redirected_to_the_applications_own_port(cluster, web):
+def test_a_redirect_through_the_proxy_points_to_the_leaders_proxy_address(cluster, web):
     url = f"http://{web.address(follower(cluster))}/v1/kv/curl"
     command = ["curl", "-sfL", "--noproxy", "*", "-X", "PUT", "-d", '"v"', "-w", "\n%{url_effective}", url]
     told = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S, check=True).stdout
@@ -138,7 +138,7 @@ def test_curl_is_redirected_to_the_applications_own_port(cluster, web):
 
 
 @plain_only
-def test_a_watch_at_a_frozen_node_reports_trouble_until_it_resumes(cluster, web):
+def test_a_watch_reports_a_problem_while_its_node_is_frozen(cluster, web):
     node = follower(cluster)
     client = client_of(cluster, [web.address(node)])
     with client, ThreadPoolExecutor() as threads, client.watch("frozen") as events:
@@ -151,7 +151,7 @@ def test_a_watch_at_a_frozen_node_reports_trouble_until_it_resumes(cluster, web)
 
 
 @plain_only
-def test_a_fault_that_meets_no_traffic_causes_a_warning_and_is_marked_in_the_report(cluster):
+def test_a_fault_that_affects_no_traffic_causes_a_warning_and_is_marked_in_the_report(cluster):
     warns = pytest.warns(UserWarning, match="app-cut DID NOT FIRE")
     with warns as caught, cluster.application("idle").cut("follower"), cluster.client(PATIENCE_S) as client:
         client.set("recorded", "v")
@@ -162,7 +162,7 @@ def test_a_fault_that_meets_no_traffic_causes_a_warning_and_is_marked_in_the_rep
 
 
 @plain_only
-def test_heal_ends_a_fault_whose_with_block_is_still_open(cluster, web):
+def test_healing_ends_a_fault_even_inside_the_faults_context_manager(cluster, web):
     with ThreadPoolExecutor() as threads, web.cut():
         request = threads.submit(get, cluster, web.addresses[0], "/livez")
         with pytest.raises(Unanswered):

@@ -77,7 +77,7 @@ def test_slow_flushes_delay_the_fsync_of_any_program_and_preserve_its_errors(cal
 
 @pytest.mark.root
 @pytest.mark.real_starts
-def test_bench_delays_all_systems_or_says_why_it_cannot(tmp_path):
+def test_the_benchmark_applies_network_and_disk_delays_to_all_systems_or_explains_why_not(tmp_path):
     command = [sys.executable, "-m", "dkv_harness", "bench", "--round-trip", "20ms", "--flush", "10ms"]
     command += ["--against", "etcd-grpc", "--only", "set@leader 1c", "--rounds", "1", "--seconds", "1"]
     done = subprocess.run([*command, "--out", str(tmp_path)], capture_output=True, text=True, timeout=240, check=False)

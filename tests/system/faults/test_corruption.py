@@ -27,7 +27,7 @@ main()
 """
 
 
-def test_a_node_damaged_with_corrupt_waits_for_a_majority_and_rejoins_with_a_new_identity(testbed: Testbed) -> None:
+def test_a_corrupted_node_waits_for_a_majority_and_rejoins_with_a_new_identity(testbed: Testbed) -> None:
     harness = Harness(testbed.run_dir.path)
     testbed.up(3)
     former = harness.node("n3")["identity"]
@@ -53,7 +53,7 @@ def test_a_node_damaged_with_corrupt_waits_for_a_majority_and_rejoins_with_a_new
     assert mended["identity"] != former
 
 
-def test_fixture_faults_damage_only_a_minority_and_a_corrupt_block_waits_for_the_repair(
+def test_the_fixture_corrupts_only_a_minority_of_nodes_and_waits_for_their_repair(
     dkv_cluster: MakeCluster,
 ) -> None:
     cluster = dkv_cluster(n=3, faults="flip-bit", seed=1, time_s=3, port_offset=4300)
@@ -86,7 +86,7 @@ def test_a_chaos_run_with_damaged_files_is_valid(tmp_path: Path) -> None:
     assert "it starts first" in first["detail"]
 
 
-def test_reported_damage_that_the_testbed_did_not_inject_is_a_violation(tmp_path: Path) -> None:
+def test_a_node_reporting_damage_that_the_testbed_did_not_inject_is_a_violation(tmp_path: Path) -> None:
     (tmp_path / "node.py").write_text(SELF_ACCUSING)
     node = shlex.join([sys.executable, str(tmp_path / "node.py"), "serve"])
     options = ("--nodes", "1", "--time", "30", "--faults", "none", "--network", "hook", "--node-command", node)

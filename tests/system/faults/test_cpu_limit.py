@@ -71,7 +71,7 @@ def state(testbed):
     return testbed.cluster.survey().members[0].state
 
 
-def test_a_busy_node_is_throttled_and_never_shown_as_paused_or_faulty(testbed):
+def test_a_node_throttled_by_the_cpu_limit_is_not_shown_as_paused_or_faulty(testbed):
     process = up_busy(testbed, 0.2)
     assert_limited(process, 0.2)
     assert facts(testbed, "throttled_s")[0] > 0
@@ -95,7 +95,7 @@ def test_the_cpu_limiter_does_not_resume_a_paused_node_and_still_limits_it_after
     assert_limited(process, 0.2)
 
 
-def test_a_killed_supervisor_leaves_no_stopped_node(testbed):
+def test_killing_the_supervisor_leaves_no_throttled_node_suspended(testbed):
     process = up_busy(testbed, 0.1)
     wait_until(lambda: process.status() == psutil.STATUS_STOPPED)
     os.kill(testbed.run_dir.supervisor_pid(), signal.SIGKILL)
@@ -111,7 +111,7 @@ def test_the_cpu_limit_applies_to_nodes_that_join_or_restart(testbed):
     wait_until(lambda: facts(testbed, "cpu_limit") == [0.3] * 3)
 
 
-def test_a_cluster_keeps_its_cpu_limit_across_down_and_up_until_it_is_set_to_zero(testbed):
+def test_the_cpu_limit_survives_a_cluster_restart_until_it_is_set_to_zero(testbed):
     testbed.verb("up", "1", "-d", "--cpu", "80m")
     testbed.down()
     assert "CPU limit 0.08" in testbed.verb("up", "-d")

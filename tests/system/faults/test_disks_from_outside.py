@@ -66,7 +66,7 @@ PARAMETERS = {
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("adapter", [Appending, Idle])
-async def test_a_disk_fault_counts_as_fired_only_if_it_affected_the_programs_io(
+async def test_a_disk_fault_is_reported_as_effective_only_if_it_hit_the_programs_io(
     adapter: type[Adapter], tmp_path: Path
 ) -> None:
     target = build(ClusterSpec(system=adapter, nodes=1, port_offset=int(PORT_OFFSET), fuse=True), tmp_path)
@@ -120,7 +120,7 @@ class Choosy(Idle):
 
 
 @pytest.mark.asyncio
-async def test_a_node_whose_files_are_replaced_stays_on_its_fault_injecting_file_system(tmp_path: Path) -> None:
+async def test_disk_faults_still_work_on_a_node_after_its_files_are_replaced(tmp_path: Path) -> None:
     target = build(ClusterSpec(system=Choosy, nodes=1, port_offset=int(PORT_OFFSET), fuse=True), tmp_path)
     system, lives = target.system, tmp_path / "nodes/n1/lives"
 
@@ -163,7 +163,7 @@ class Lazy(Idle):
 
 
 @pytest.mark.parametrize(("writeback_s", "stays"), [(None, True), (math.inf, False)])
-def test_unflushed_data_survives_a_power_loss_only_after_the_writeback_time(
+def test_unflushed_data_survives_a_power_loss_only_if_older_than_the_writeback_delay(
     dkv_cluster: MakeCluster, tmp_path: Path, writeback_s: float | None, stays: bool
 ) -> None:
     cluster = dkv_cluster(n=1, system=Lazy, fuse=True, writeback_s=writeback_s, port_offset=int(PORT_OFFSET))
@@ -171,7 +171,7 @@ def test_unflushed_data_survives_a_power_loss_only_after_the_writeback_time(
         assert [file.read_text() for file in tmp_path.rglob("data/file")] == ["one\n"] * stays
 
 
-def test_faults_all_mounts_no_fuse_file_system_unless_fuse_is_requested(
+def test_enabling_all_faults_does_not_mount_a_fuse_file_system_unless_requested(
     dkv_cluster: MakeCluster, tmp_path: Path
 ) -> None:
     cluster = dkv_cluster(n=1, system=Idle, faults="all", port_offset=int(PORT_OFFSET))
@@ -181,9 +181,7 @@ def test_faults_all_mounts_no_fuse_file_system_unless_fuse_is_requested(
 
 
 @pytest.mark.parametrize("is_rolled", [False, True])
-def test_a_full_disk_stays_full_when_its_node_restarts_inside_the_with_block(
-    dkv_cluster: MakeCluster, is_rolled: bool
-) -> None:
+def test_a_disk_full_fault_stays_active_when_the_node_restarts(dkv_cluster: MakeCluster, is_rolled: bool) -> None:
     cluster = dkv_cluster(n=3, fuse=True, port_offset=int(PORT_OFFSET))
     run_dir = cluster.cluster.run_dir
 

@@ -185,7 +185,7 @@ def test_every_fault_command_has_a_test_that_measures_its_effect():
 
 
 @pytest.mark.parametrize("name", offered(Interface.FIXTURE))
-def test_each_fault_has_its_measurable_effect_as_a_with_block(cluster, name):
+def test_each_fault_has_a_measurable_effect_when_used_as_a_context_manager(cluster, name):
     measure, _, keywords = EFFECTS[name]
     earlier = len(probes(cluster))
     measure(cluster, lambda *nodes: getattr(cluster, name.replace("-", "_"))(*nodes, **keywords))
@@ -194,7 +194,7 @@ def test_each_fault_has_its_measurable_effect_as_a_with_block(cluster, name):
 
 
 @pytest.mark.parametrize("name", offered(Interface.EVENT))
-def test_each_fault_has_its_measurable_effect_as_a_command(cluster, name):
+def test_each_fault_has_a_measurable_effect_when_used_as_a_command(cluster, name):
     measure, value, _ = EFFECTS[name]
 
     @contextmanager
@@ -237,7 +237,7 @@ def test_slowing_all_links_works_while_a_node_is_dead(cluster):
         assert write_s(cluster) > 0.19
 
 
-def test_disks_stay_slow_through_a_kill_and_a_roll(cluster):
+def test_a_slow_disk_fault_stays_active_after_a_kill_and_a_rolling_restart(cluster):
     pids = {status(cluster, node)["pid"] for node in cluster.members}
     with cluster.slow_disk("all", delay_s=0.05):
         with cluster.kill("leader") as (old,):

@@ -97,7 +97,7 @@ def level(nodes: dict[str, Victim]) -> bool:
     return len(digests) == 1
 
 
-def test_a_leader_that_is_cut_off_neither_leads_nor_answers_and_follows_after_the_heal(
+def test_an_isolated_leader_stops_serving_and_becomes_a_follower_after_reconnecting(
     victims: dict[str, Victim],
 ) -> None:
     put(victims["n1"], "a", "1")
@@ -129,7 +129,7 @@ def test_a_leader_that_is_cut_off_neither_leads_nor_answers_and_follows_after_th
     eventually(lambda: level(victims), True)
 
 
-def test_wrong_clocks_break_no_linearizable_read(victims: dict[str, Victim]) -> None:
+def test_reads_stay_linearizable_despite_wrong_clocks(victims: dict[str, Victim]) -> None:
     leader = leading(victims.values())
     follower = next(node for node in victims.values() if node is not leader)
     follower.faults("PUT", "/faults/clock", {"monotonic": {"rate": 3.0}, "wall": {"jump_s": -3600}})

@@ -33,7 +33,9 @@ def _with_relay() -> None:
 
 
 @pytest.mark.usefixtures("_with_relay")
-def test_the_fixture_cuts_and_slows_the_links_of_any_system_with_the_kernel_network(dkv_cluster: MakeCluster) -> None:
+def test_the_fixture_cuts_and_slows_links_of_any_system_when_kernel_networking_is_enabled(
+    dkv_cluster: MakeCluster,
+) -> None:
     if loopback.way() != "enter":
         with pytest.raises(Refused, match="unshare -r pytest"):
             dkv_cluster(network="kernel", **OPTIONS)
@@ -66,7 +68,7 @@ def read_at_n2(cluster, timeout_s: float) -> str | None:
     return asyncio.run(read())
 
 
-def test_link_faults_without_the_kernel_network_are_refused_with_the_option_to_use(dkv_cluster: MakeCluster) -> None:
+def test_link_faults_without_kernel_networking_are_refused_with_advice_to_enable_it(dkv_cluster: MakeCluster) -> None:
     with pytest.raises(UsageError, match='network="kernel" was not given'):
         dkv_cluster(faults="partition", **OPTIONS | {"n": 3})
     with pytest.raises(UsageError, match='network="kernel"'), dkv_cluster(**OPTIONS).cut("n2"):

@@ -13,7 +13,7 @@ from tests.harness.experiment.planned_faults import fault
 pytestmark = pytest.mark.slow
 
 
-def test_at_least_a_quarter_of_the_torn_write_restarts_find_a_torn_record(tmp_path, monkeypatch):
+def test_at_least_a_quarter_of_torn_write_faults_leave_a_torn_record_in_the_journal(tmp_path, monkeypatch):
     kill = DkvSystem.kill
     are_torn = []
 

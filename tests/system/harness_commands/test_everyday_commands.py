@@ -120,7 +120,7 @@ def test_commands_report_nodes_that_needed_no_change_and_suggest_the_next_step(h
     assert "run `dkv-harness resume n1,n2`" in harness.run("heal").err
 
 
-def test_join_adds_nodes_and_transfer_and_remove_accept_roles_as_targets(harness):
+def test_the_testbed_can_add_nodes_and_select_nodes_by_role_for_transfer_and_removal(harness):
     run_dir = up(harness, 1)
     assert "added n2" in run(harness, "join")
     assert "leadership to n2" in run(harness, "transfer", "any")

@@ -17,7 +17,7 @@ from tests.system.testbed import PATIENCE_S, Testbed
 pytestmark = pytest.mark.slow
 
 
-def test_the_live_view_shows_a_leaderless_period_after_the_leader_dies(testbed: Testbed) -> None:
+def test_the_live_view_shows_a_period_without_a_leader_after_the_leader_dies(testbed: Testbed) -> None:
     testbed.up(3)
     asyncio.run(watch(testbed))
 

@@ -66,9 +66,7 @@ def test_linux_only_features_are_unavailable_in_the_portability_tests() -> None:
     assert told.split() == ["False", "False", "False", "None", "None"]
 
 
-def test_up_other_testbed_commands_clients_and_locust_work_without_linux_features(
-    harness: Harness, tmp_path: Path
-) -> None:
+def test_the_testbed_the_clients_and_locust_work_without_linux_features(harness: Harness, tmp_path: Path) -> None:
     up = harness.run("-o", "json", "up", "3", "-d", "--port-offset", PORT_OFFSET)
     assert up.code == 0, up
     assert 0 < up.last["first_write_s"] < TIMEOUT_S
@@ -95,7 +93,7 @@ def test_a_cluster_whose_nodes_are_stopped_keeps_its_ports_reserved(harness: Har
         other.run("down")
 
 
-def test_no_process_outlives_a_killed_foreground_up(harness: Harness) -> None:
+def test_killing_a_foreground_up_command_leaves_no_process_behind(harness: Harness) -> None:
     up = foreground(harness)
     until_serving(harness, up)
     up.kill()
@@ -119,7 +117,7 @@ def test_the_pytest_fixture_works_without_linux_features(tmp_path: Path) -> None
     assert "2 passed" in python("-m", "pytest", "-p", "no:cacheprovider", "--basetemp", "base", cwd=tmp_path)
 
 
-def test_chaos_uses_the_nodes_fault_hooks_without_linux_features(tmp_path: Path) -> None:
+def test_a_chaos_run_without_linux_features_injects_faults_through_hooks_in_the_nodes(tmp_path: Path) -> None:
     options = ("--nodes", "3", "--time", "6", "--rate", "60", "--seed", "7", "--faults", "kill,partition,pause")
     code, told = chaos(tmp_path / "run", *options, "--port-offset", PORT_OFFSET)
     assert (code, told["validity"]) == (0, "valid"), told

@@ -97,7 +97,7 @@ def test_a_forwarded_write_succeeds_despite_a_frozen_leader_and_is_applied_once(
     assert increment() == 3
 
 
-def test_credential_variables_of_another_cluster_do_not_affect_up(harness: Harness) -> None:
+def test_a_cluster_starts_even_if_credential_variables_of_another_cluster_are_set(harness: Harness) -> None:
     harness.environ = {"DKV_TLS_CA": "another/ca.pem", "DKV_TOKEN_FILE": "another/root.token"}
     up = harness.run("up", "1", "-d")
     assert up.code == 0, up.err

@@ -34,7 +34,7 @@ def typed(line: str) -> str:
     return done.stdout
 
 
-def test_the_commands_that_up_prints_work_before_and_after_killing_the_leader():
+def test_the_example_commands_printed_at_cluster_start_work_before_and_after_a_leader_kill():
     told = typed("dkv-harness up -d --tokens")
     try:
         write = re.search(r"^  write +(.*)", told, re.MULTILINE)[1]
@@ -52,7 +52,7 @@ def test_the_commands_that_up_prints_work_before_and_after_killing_the_leader():
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGHUP], ids=["Ctrl-C", "closed terminal"])
-def test_locust_ended_during_its_start_leaves_no_traceback_and_no_folder(tmp_path, number):
+def test_stopping_locust_during_startup_leaves_no_traceback_and_no_temporary_folder(tmp_path, number):
     command = [sys.executable, "-m", "locust", "-f", LOADTESTS, "--headless", "--dkv-nodes", "1"]
     with subprocess.Popen(
         command,

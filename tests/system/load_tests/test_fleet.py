@@ -77,7 +77,7 @@ def workers():
     return "--processes=2", "--master-bind-host=127.0.0.1", f"--master-bind-port={port}", f"--master-port={port}"
 
 
-def test_a_fleet_in_two_processes_loses_nothing_at_a_failover_of_secured_groups(testbed, tmp_path):
+def test_a_fleet_loses_no_registration_or_lock_during_a_failover_of_a_sharded_cluster(testbed, tmp_path):
     testbed.verb("up", "3", "-d", "--production", "--groups", "2")
     required = "--dkv-require=registration.failures=0,lock.failures=0,flag.stall<60s,cpu<200%,memory<2GiB"
     code, told, result = locust(tmp_path, *workers(), *events(testbed, "kill leader; start all", 1), required)
@@ -89,7 +89,7 @@ def test_a_fleet_in_two_processes_loses_nothing_at_a_failover_of_secured_groups(
     assert "stall by name" in told
 
 
-def test_the_fleet_uses_the_cluster_given_by_host_and_its_keys_expire_on_time(one_node, start, tmp_path):
+def test_the_fleet_uses_the_cluster_named_by_the_host_flag(one_node, start, tmp_path):
     named = start("n1").ready["rest"]
     words = ("--host", named, "--dkv-rate=10", LOSSES_ALLOWED)
     environ = {"DKV_RUN_DIR": str(one_node.run_dir.path)}
@@ -101,7 +101,7 @@ def test_the_fleet_uses_the_cluster_given_by_host_and_its_keys_expire_on_time(on
         assert beside.count("load-fleet/") == keys_beside
 
 
-def test_the_page_shows_each_fleets_size_and_its_latency_by_name(one_node, tmp_path):
+def test_the_web_ui_shows_the_fleet_size_and_the_latency_of_each_request_name(one_node, tmp_path):
     def ask(path, **form):
         try:
             with build_opener(ProxyHandler({})).open(url + path, urlencode(form).encode() or None, PATIENCE_S) as reply:
@@ -135,7 +135,7 @@ def test_a_watch_that_resumes_wrongly_after_an_event_fails_the_test(testbed, tmp
     assert (exit_code, broken(result)) == (1, {code}), told
 
 
-def test_a_watch_user_fails_for_a_repeated_change_after_an_event(testbed, tmp_path):
+def test_a_load_test_fails_if_a_watch_delivers_a_change_twice_after_a_restart(testbed, tmp_path):
     start_mutant(testbed, "repeating-watch")
     words = ("-f", str(ROOT / "loadtests"), "WatchUser", "--headless", "-u", "4", "-r", "4", "--dkv-rate=20")
     code, told = run(tmp_path, *LOCUST, *words, *events(testbed, "kill all; start all", 1.5))
@@ -146,7 +146,7 @@ def test_a_watch_user_fails_for_a_repeated_change_after_an_event(testbed, tmp_pa
     ("mutant", "name", "code"),
     [("lock-for-everybody", "lock", "TWO_LEADERS"), ("early-expiry", "expiry", "EXPIRED_EARLY")],
 )
-def test_two_leaders_or_an_early_expiry_fail_the_test_even_if_failures_are_allowed(
+def test_two_lock_holders_or_an_early_expiry_fail_the_test_even_if_failures_are_allowed(
     testbed, tmp_path, mutant, name, code
 ):
     start_mutant(testbed, mutant)
@@ -157,7 +157,7 @@ def test_two_leaders_or_an_early_expiry_fail_the_test_even_if_failures_are_allow
     assert result["names"][name]["failed"]
 
 
-def test_a_cut_beyond_the_ttl_loses_registrations_and_the_lock_but_misses_no_change(one_node, tmp_path):
+def test_a_link_cut_longer_than_the_ttl_loses_registrations_and_the_lock_but_no_watch_event(one_node, tmp_path):
     words = events(one_node, "at 2s app-cut fleet; at 5s heal", 1.5)
     settings = "ttl_s = 1; overdue_s = 1"
     code, told, result = locust(tmp_path, *words, settings=settings, DKV_NODES=links(one_node))
@@ -172,7 +172,7 @@ def test_changes_that_never_arrive_fail_the_test_and_count_as_a_stall(one_node, 
     assert (code, result["terms"]) == (1, {"flag.stall<1s": False, "failures=0": False}), told
 
 
-def test_dead_keys_that_are_still_there_long_after_their_ttl_are_a_warning(testbed, tmp_path):
+def test_keys_that_still_exist_long_after_their_ttl_cause_a_warning(testbed, tmp_path):
     testbed.up(1)
     words = events(testbed, "at 2s pause all; at 11s resume all")  # TTLs do not run while no node does.
     _, told, result = locust(tmp_path, *words, settings="ttl_s = 6; contenders = 0")
@@ -186,7 +186,7 @@ def test_pausing_a_node_without_watchers_causes_a_warning(testbed, tmp_path):
 
 
 @needs_etcd
-def test_the_fleet_runs_on_etcd_and_is_shown_beside_dkv(one_node, tmp_path):
+def test_a_fleet_test_runs_on_etcd_and_can_be_compared_with_a_run_on_dkv(one_node, tmp_path):
     _, told, _ = locust(tmp_path, *events(one_node, "heal"), settings="ttl_s = 2")
     words = ("--dkv-system=etcd", "--dkv-events=heal; add; at 4s kill leader", "--dkv-event-time=1", LOSSES_ALLOWED)
     code, told, result = locust(tmp_path, *words, settings="ttl_s = 2")
@@ -204,7 +204,7 @@ def test_the_fleet_runs_on_etcd_and_is_shown_beside_dkv(one_node, tmp_path):
 
 @needs_etcd
 @pytest.mark.parametrize("user", ["WatchUser", "JsonUser"])
-def test_a_class_that_needs_dkv_is_refused_on_etcd(tmp_path, user):
+def test_a_user_class_that_works_only_with_dkv_is_refused_on_etcd(tmp_path, user):
     code, told = run(tmp_path, *LOCUST, "-f", str(ROOT / "loadtests"), user, "--headless", "--dkv-system=etcd")
     assert (code, f"{user} works only with dkv" in told) == (1, True), told
 
@@ -214,7 +214,7 @@ def test_the_fleet_is_refused_on_a_system_without_leases(tmp_path):
     assert (code, "FleetUser cannot run on redis, whose adapter lacks watch and lease" in told) == (1, True), told
 
 
-def test_measure_varies_the_fleets_size(tmp_path):
+def test_the_measure_command_can_vary_the_fleet_size(tmp_path):
     options = ("--vary", "users=2,4", "--nodes", "1", "--rounds", "1", "--out", "curve")
     words = ("FleetUser", "--dkv-rate=10", "--dkv-events=pause all; resume all", "--dkv-event-time=1", "--processes=0")
     code, told = run(tmp_path, *HARNESS, "measure", *options, "--", *words)

@@ -149,7 +149,7 @@ def leave_backlog(environment, **_):
 
 
 @REAL
-def test_a_worker_ends_only_when_its_master_has_its_last_report(tmp_path: Path) -> None:
+def test_a_worker_exits_only_after_the_master_has_received_the_workers_last_report(tmp_path: Path) -> None:
     (tmp_path / "locustfile.py").write_text(AFTER % "os.path.exists('done')" + LOCUSTFILE + BACKLOG + IMPORT)
     with started(tmp_path, *LOCUST, "--headless", "--only-summary", *WORKERS, HOW="quitting listener") as process:
         code = process.wait(2 * PATIENCE_S)

@@ -13,7 +13,7 @@ USERS = "from dkv_harness.load.dkv_users import MixedUser\n"
 DELAY_MS = 100
 
 
-def test_load_through_an_applications_links_is_delayed_by_its_event(one_node, tmp_path):
+def test_an_application_delay_event_slows_load_sent_through_the_application_proxy(one_node, tmp_path):
     links = re.search(r"DKV_NODES=(\S+)", one_node.verb("app", "web"))[1]
     (tmp_path / "users.py").write_text(USERS)
     cluster = (f"--host={links}", f"--dkv-run-dir={one_node.run_dir.path}")

@@ -187,7 +187,7 @@ def with_event(one_node: Testbed, window_s: float, event: str = "heal") -> str:
 
 
 @WORKERS
-def test_each_request_is_counted_without_a_cluster_and_no_secret_is_kept(
+def test_a_load_test_without_a_cluster_counts_each_request_and_saves_no_secret(
     shop: Shop, tmp_path: Path, workers: str
 ) -> None:
     flags = f"-H http://ann:sesame@{shop.address} --word hunter2 --dkv-out out --dkv-require look.p50<60s {workers}"
@@ -211,7 +211,7 @@ def test_each_request_is_counted_without_a_cluster_and_no_secret_is_kept(
 
 
 @WORKERS
-def test_an_event_excuses_neither_a_hang_nor_permanent_failures(
+def test_a_load_test_fails_if_the_application_keeps_hanging_or_failing_after_an_event(
     shop: Shop, one_node: Testbed, tmp_path: Path, workers: str
 ) -> None:
     before = len(acts.read(one_node.run_dir, 0))
@@ -222,7 +222,7 @@ def test_an_event_excuses_neither_a_hang_nor_permanent_failures(
 
 
 @WORKERS
-def test_the_load_goes_on_under_a_lasting_fault_until_the_failures_end(
+def test_the_load_continues_after_the_last_event_until_the_failures_end(
     shop: Shop, one_node: Testbed, tmp_path: Path, workers: str
 ) -> None:
     def is_broken() -> bool:
@@ -389,7 +389,7 @@ for hook in (events.test_start, events.test_stopping, events.test_stop, events.q
 
 
 @WORKERS
-def test_a_locustfile_without_a_host_reads_the_cluster_address_from_locusts_host(
+def test_a_locustfile_can_read_the_cluster_address_from_locusts_host_setting(
     one_node: Testbed, tmp_path: Path, workers: str
 ) -> None:
     (tmp_path / "locustfile.py").write_text(READS_HOST + AFTER % "not env.runner.user_count")
@@ -397,7 +397,7 @@ def test_a_locustfile_without_a_host_reads_the_cluster_address_from_locusts_host
     assert (code, out.count("dkv: targeting 1 node"), "AssertionError" in out) == (0, 1, False), out
 
 
-def test_reset_stats_resets_only_while_the_ramp_adds_users(shop: Shop, tmp_path: Path) -> None:
+def test_the_reset_stats_flag_resets_statistics_only_while_the_ramp_adds_users(shop: Shop, tmp_path: Path) -> None:
     (tmp_path / "locustfile.py").write_text(USERS)
     flags = f"Failing --headless --only-summary -H http://{shop.address} --reset-stats --dkv-ramp 1ms:3,3s:3,2s:0"
     code, out = run(tmp_path, *LOCUST, *flags.split(), "--processes", "1")
@@ -414,7 +414,7 @@ def test_a_non_http_user_counts_as_stalled_only_while_it_is_inside_a_task(
     assert re.search(rf"requirement held: failures=0.*requirement MISSED: stall<1s \({told} in", out, re.S), out
 
 
-def test_a_run_whose_users_all_stop_before_the_event_fails_with_that_reason(
+def test_a_load_test_fails_with_an_explanation_if_all_users_stop_before_the_first_event(
     shop: Shop, one_node: Testbed, tmp_path: Path
 ) -> None:
     code, out = locust(tmp_path, "Finisher", f"-H {shop.address} {with_event(one_node, 1)} --dkv-require stall<1s")
@@ -422,7 +422,7 @@ def test_a_run_whose_users_all_stop_before_the_event_fails_with_that_reason(
     assert shop.asked == {"/ok": 1}
 
 
-def test_the_web_ui_refuses_an_event_file_and_a_test_with_a_manual_kill_passes(
+def test_a_web_ui_test_passes_despite_a_manual_kill_and_lists_the_kill_as_an_event(
     one_node: Testbed, tmp_path: Path
 ) -> None:
     def ask(path: str, **form: object) -> str:
@@ -454,7 +454,7 @@ def test_the_web_ui_refuses_an_event_file_and_a_test_with_a_manual_kill_passes(
     assert all(words in section for words in ("PASSED", "kill n1, by hand", "start n1, by hand")), section[:2000]
 
 
-def test_chaos_saves_no_secret_from_its_node_command_and_a_replay_asks_for_it(tmp_path: Path) -> None:
+def test_a_chaos_run_masks_secrets_in_the_saved_node_command_and_a_replay_asks_for_them(tmp_path: Path) -> None:
     chaos = (sys.executable, "-m", "dkv_harness", "chaos", "--network", "hook")
     command = f"env URL=http://ann:sesame@shop MY_TOKEN=hunter2 {shlex.quote(sys.executable)} -m dkv serve"
     flags = "--nodes 1 --time 3 --rate 20 --faults none --out out --node-command"

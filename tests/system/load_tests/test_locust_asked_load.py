@@ -92,7 +92,7 @@ def test_fewer_users_and_keys_than_requested_are_reported_as_warnings(testbed):
     assert re.search("^> PASSED.* 1 of 237 users, 0 of 2,000 keys", summary, re.MULTILINE), summary
 
 
-def test_a_custom_user_gets_preloaded_keys_and_the_test_ends_with_its_events(testbed):
+def test_a_load_test_with_a_custom_user_preloads_keys_and_ends_after_the_last_event(testbed):
     testbed.up(1)
     words = ("-t", "1h", "--dkv-keys", "2k", "--dkv-rate", "20", "--dkv-events", "heal", "--dkv-event-time", "1")
     result = load(testbed, "run", OWN_USER, *words, *for_workers(1))
@@ -123,7 +123,7 @@ def test_the_run_time_of_a_web_ui_test_begins_after_the_preload(testbed, tmp_pat
     assert observed.elapsed_s >= 2
 
 
-def test_a_worker_takes_its_time_from_the_master(testbed, tmp_path):
+def test_a_worker_synchronises_its_clock_with_the_master(testbed, tmp_path):
     testbed.up(1)
     port, _ = free_pair()
     (tmp_path / "worker").mkdir()
@@ -148,7 +148,7 @@ def test_redirects_to_unreachable_addresses_fail_no_request(testbed):
         assert {*result.nodes} <= {*host.split(",")}
 
 
-def test_a_removed_node_is_not_reported_as_a_fault_and_no_selector_picks_it(testbed):
+def test_a_removed_node_is_not_reported_as_faulty_and_is_never_picked_by_a_selector(testbed):
     testbed.up(3)
     leader = testbed.healthy()
     removed = next(member.name for member in testbed.survey().members if member.name != leader.name)

@@ -42,7 +42,7 @@ def is_listening(port):
         return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
-def test_locusts_statistics_stay_on_the_first_screen_after_a_test(run_dir, tmp_path):
+def test_locusts_statistics_are_visible_without_scrolling_after_a_test(run_dir, tmp_path):
     if not (chromium := program()):
         pytest.skip("There is no Chromium or Chrome on PATH.")
     port, _ = free_pair()

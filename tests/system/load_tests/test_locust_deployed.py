@@ -52,7 +52,7 @@ def answers_by_address(out: str) -> dict[str, int]:
     return {address: int(count) for address, count in re.findall(r"(127\S+) +(\d+) +[\d.]+%", out)}
 
 
-def test_users_connect_before_the_measured_time_and_get_their_last_answers(tmp_path: Path) -> None:
+def test_users_open_their_connections_before_the_measurement_starts(tmp_path: Path) -> None:
     pki = Pki(tmp_path / "pki")
     flags = pki.flags("n1")
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -65,7 +65,9 @@ def test_users_connect_before_the_measured_time_and_get_their_last_answers(tmp_p
     assert "requirement held: failures=0" in out
 
 
-def test_the_python_client_connects_before_the_measured_time_too(testbed: Testbed, tmp_path: Path) -> None:
+def test_the_python_client_opens_its_connections_before_the_measurement_starts(
+    testbed: Testbed, tmp_path: Path
+) -> None:
     testbed.up(2)
     testbed.verb("slow-link", "all", "20ms")  # The client dials only for gets that overlap.
     flags = f"--dkv-run-dir {testbed.run_dir.path} --dkv-keys 9 --dkv-client Client --dkv-rate 1000"
@@ -98,14 +100,14 @@ def test_the_run_time_counts_from_when_the_users_are_connected(tmp_path: Path) -
     assert float(re.findall(r"([\d.]+) s, open loop", out)[0]) >= 5, out
 
 
-def test_a_test_that_ends_during_its_warm_up_fails_its_requirement(tmp_path: Path) -> None:
+def test_a_load_test_with_a_requirement_fails_if_it_is_stopped_during_warm_up(tmp_path: Path) -> None:
     with serving(answering_after(0)) as url:
         code, out = load(tmp_path, f"-H {url} --dkv-rate 20 --dkv-require failures=0", STOPPED_IN_WARM_UP)
     assert (code, "MISSED its planned end" in out) == (1, True), out
 
 
 @pytest.mark.parametrize("processes", ["", "--processes 1"])
-def test_a_last_request_that_hangs_fails_by_its_timeout(processes: str, tmp_path: Path) -> None:
+def test_a_request_that_hangs_at_the_end_of_a_test_is_reported_as_a_timeout(processes: str, tmp_path: Path) -> None:
     with serving(answering_after(PATIENCE_S)) as url:
         code, out = load(
             tmp_path, f"-H {url} --dkv-timeout 2 {processes}", AFTER % "env.dkv.collect() or env.dkv.ledger.open"
@@ -113,14 +115,16 @@ def test_a_last_request_that_hangs_fails_by_its_timeout(processes: str, tmp_path
     assert (code, "  TIMEOUT" in out) == (1, True), out
 
 
-def test_too_few_open_files_are_named_with_the_remedy(tmp_path: Path) -> None:
+def test_running_out_of_file_descriptors_is_reported_with_advice_to_raise_the_limit(tmp_path: Path) -> None:
     with serving(answering_after(0)) as url:
         code, out = load(tmp_path, f"-H {url} -u 70 -r 70", FEW_FILES + AFTER % "env.stats.num_failures")
     (missed,) = re.findall(r".*MISSED.*", out)
     assert (code, "too few open files" in missed, "ulimit -n" in missed) == (1, True, True), out
 
 
-def test_a_worker_spreads_writes_over_a_production_cluster(testbed: Testbed, tmp_path: Path) -> None:
+def test_a_worker_spreads_writes_over_all_nodes_of_a_cluster_with_production_settings(
+    testbed: Testbed, tmp_path: Path
+) -> None:
     testbed.verb("up", "3", "-d", "--production", "--flush", "1ms")
     testbed.healthy()
     flags = f"--dkv-run-dir {testbed.run_dir.path} --dkv-read-share 0 --dkv-keys 9 --processes 1 --dkv-out out"

@@ -107,14 +107,14 @@ def kept(folder):
     return recording.read(folder / "run")
 
 
-def test_an_edit_leaves_the_run_time_to_a_shape_that_reads_it(testbed, tmp_path):
+def test_editing_a_running_test_keeps_the_run_time_that_a_load_shape_reads(testbed, tmp_path):
     with web_ui(testbed, READER + SHAPE) as page:
         page.submit(run_time=3)
         page.submit()
         assert kept(tmp_path).results[0].load.asked.run_time_s == 3
 
 
-def test_an_edited_test_keeps_its_run_time_and_a_refused_start_keeps_its_results(testbed, tmp_path):
+def test_the_web_ui_keeps_the_run_time_after_an_edit_and_the_results_after_a_refused_start(testbed, tmp_path):
     with web_ui(testbed, OURS, "--dkv-keys", "10") as page:
         page.submit(run_time=6, dkv_rate=20, dkv_level="weak")
         page.wait_for_successes(1)
@@ -135,7 +135,7 @@ def test_an_edited_test_keeps_its_run_time_and_a_refused_start_keeps_its_results
     assert "--dkv-rate 20 then 40" in (tmp_path / "run" / "report.html").read_text()
 
 
-def test_outages_after_a_kill_and_after_down_are_in_the_rows_of_those_commands(testbed, tmp_path):
+def test_outages_caused_by_manual_kill_and_down_commands_are_attributed_to_those_commands(testbed, tmp_path):
     def command(*words):
         code, out = run(tmp_path, sys.executable, "-m", "dkv_harness", *words, DKV_RUN_DIR=str(testbed.run_dir.path))
         assert code == 0, out
@@ -163,7 +163,7 @@ def test_outages_after_a_kill_and_after_down_are_in_the_rows_of_those_commands(t
     assert "stopping" in (tmp_path / "run" / "logs" / "n1.log").read_text()
 
 
-def test_the_manifest_warns_of_missing_users_and_of_a_cut_without_traffic(testbed, tmp_path):
+def test_the_saved_run_warns_of_missing_users_and_of_a_link_cut_that_affected_no_traffic(testbed, tmp_path):
     testbed.verb("app", "web")
     (tmp_path / "locustfile.py").write_text(READER + UNRELIABLE)
     words = ("--headless", "-u", "4", "-r", "100", "--dkv-events", "app-cut web; heal", "--dkv-event-time", "1")

@@ -84,9 +84,7 @@ def test_a_python_script_can_run_both_dkv_users_and_its_own_users(node: str, tmp
     assert "('/status', 'own', None, 'n1', True)" in out
 
 
-def test_config_files_and_variables_select_users_and_nodes_and_the_warm_up_is_excluded(
-    node: str, tmp_path: Path
-) -> None:
+def test_a_load_test_can_be_configured_by_files_and_environment_variables(node: str, tmp_path: Path) -> None:
     files = until(tmp_path, "env.stats.get('kv:txn', 'POST').num_requests")
     settings = "headless = true\nonly-summary = true\nreset-stats = true\nusers = 2\nspawn-rate = 1\ndkv-timeout = 60"
     (tmp_path / "locust.conf").write_text(f"locustfile = {files}\n{settings}\n")
@@ -98,7 +96,7 @@ def test_config_files_and_variables_select_users_and_nodes_and_the_warm_up_is_ex
     assert ours == int(re.search(r"Aggregated +(\d+)", out)[1]) > 0
 
 
-def test_the_web_ui_starts_without_a_host_and_its_class_picker_starts_watch_users(node: str, tmp_path: Path) -> None:
+def test_the_web_ui_starts_without_a_host_and_can_run_watch_users_chosen_in_the_form(node: str, tmp_path: Path) -> None:
     port, _ = free_pair()
 
     def ask(path: str, **form: object) -> str:
@@ -177,7 +175,7 @@ print("slow", sum(took_ms > 200 for took_ms in told) >= 45, "queued", environmen
 
 
 @pytest.mark.parametrize("client", ["ours", "self.client"])
-def test_a_rate_is_kept_without_answers_and_latency_counts_from_the_intended_start(client: str, tmp_path: Path) -> None:
+def test_requests_are_sent_at_the_target_rate_even_if_the_server_never_answers(client: str, tmp_path: Path) -> None:
     code, out = run(tmp_path, sys.executable, "-c", SILENT, client)
     assert (code, out.splitlines()[1:]) == (0, ["in flight 20", "slow True queued True"]), out
 
@@ -216,12 +214,12 @@ for reads in ("auto", "spread"):
 """
 
 
-def test_raw_http_users_obey_the_read_here_header_unless_reads_are_spread(tmp_path: Path) -> None:
+def test_http_users_read_from_the_node_that_asks_for_reads_unless_told_to_spread_them(tmp_path: Path) -> None:
     _, out = run(tmp_path, sys.executable, "-c", INVITING)
     assert re.findall(r"inviter: (\w+)", out) == ["True", "False"], out
 
 
-def test_workers_share_a_rate_on_a_temporary_cluster_and_a_missed_requirement_fails(tmp_path: Path) -> None:
+def test_a_load_test_with_workers_on_a_temporary_cluster_fails_if_a_requirement_is_missed(tmp_path: Path) -> None:
     files = until(tmp_path, "len(env.dkv.timeline.users) > 3 and env.dkv.latencies.successes('kv:scan')")
     flags = "--headless --only-summary --processes 2 --dkv-nodes 1 --dkv-rate 100 --dkv-workload e --dkv-keys 50"
     more = "--dkv-timeout 60 --dkv-require failures=0,scan.p50<1us --dkv-out out"
@@ -237,7 +235,7 @@ def test_workers_share_a_rate_on_a_temporary_cluster_and_a_missed_requirement_fa
     assert all(words in (tmp_path / "out" / "report.html").read_text() for words in ("n1 leads", "Memory, MiB"))
 
 
-def test_a_limit_search_preloads_its_keys_ends_by_itself_and_saves_its_plots(node: str, tmp_path: Path) -> None:
+def test_a_search_for_the_maximum_throughput_ends_by_itself_and_saves_plots(node: str, tmp_path: Path) -> None:
     flags = "--headless --only-summary --dkv-find-limit --dkv-rate 1 --dkv-step-time 2 --dkv-require max<1us"
     more = "--dkv-workload c --dkv-keys 600 --dkv-value-size 7"
     code, out = run(tmp_path, *LOCUST, "-f", str(LOADTESTS), "-H", node, *flags.split(), *more.split())
@@ -268,7 +266,7 @@ def slowly(environment, **_):
 """A first locustfile, by which a worker has its users before dkv's own ``init``, as when it joins a running test."""
 
 
-def test_a_worker_whose_users_spawn_before_its_init_still_sends_its_share_of_the_rate(
+def test_a_worker_sends_its_share_of_the_load_even_if_users_spawn_before_it_is_initialised(
     node: str, tmp_path: Path
 ) -> None:
     (tmp_path / "late.py").write_text(LATE)
@@ -366,7 +364,7 @@ class Counted(KvUser):
 """A locustfile that makes exactly 350 requests, so that none is under way when the test ends."""
 
 
-def test_a_manual_pause_gets_a_row_with_its_length_and_request_counts_match_the_nodes(
+def test_a_manual_pause_is_listed_as_an_event_with_the_measured_stall(
     one_node: Testbed, node: str, tmp_path: Path
 ) -> None:
     def served() -> int:
@@ -420,7 +418,9 @@ class SendsOnce(KvUser):
 """
 
 
-def test_a_paced_user_whose_tasks_stop_sending_does_not_block_other_users(node: str, tmp_path: Path) -> None:
+def test_a_user_that_stops_sending_requests_does_not_block_other_users_at_a_fixed_rate(
+    node: str, tmp_path: Path
+) -> None:
     (tmp_path / "locustfile.py").write_text(BUSY_USER + AFTER % "env.stats.total.num_requests >= 3")
     _, told = run(tmp_path, *LOCUST, "-H", node, "--headless", "-u", "3", "-r", "3", "--dkv-rate", "5")
     assert "verdict: " in told

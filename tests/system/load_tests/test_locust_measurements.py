@@ -79,7 +79,7 @@ def load(testbed, name, *words, script="", **environ):
     return code, out, recording.read(folder / name)
 
 
-def test_given_keys_are_preloaded_if_they_fit(testbed):
+def test_the_requested_keys_are_preloaded_only_if_they_fit_the_stores_memory_limit(testbed):
     command = shlex.join([sys.executable, "-m", "dkv", "serve", "--state-bytes-max", "48MiB"])
     testbed.verb("up", "1", "-d", "--node-command", command)
     reading = ("-t", "1s", "--dkv-rate", "20", "--dkv-read-share", "1")
@@ -96,7 +96,7 @@ def test_given_keys_are_preloaded_if_they_fit(testbed):
     assert "preloading" not in out
 
 
-def test_an_outage_after_requests_were_aggregated_still_misses_the_stall_requirement(testbed):
+def test_a_late_outage_fails_the_stall_requirement_even_after_old_requests_were_aggregated(testbed):
     testbed.up(1)
     words = ("--dkv-rate", "50", "--dkv-keys", "10", "--dkv-event-time", "1", "--dkv-require", "stall<1s")
     code, out, kept = load(testbed, "run", *words, script=LATE_OUTAGE)
@@ -105,7 +105,7 @@ def test_an_outage_after_requests_were_aggregated_still_misses_the_stall_require
     assert any(kept.results[0].stretches_us["kv:get"])
 
 
-def test_faults_left_from_before_a_test_appear_in_its_report_and_in_compare(testbed, tmp_path):
+def test_faults_active_before_a_load_test_are_listed_in_its_output_and_in_comparisons(testbed, tmp_path):
     testbed.verb("up", "3", "-d", "--round-trip", "1ms", "--flush", "1ms")
     words = ("-t", "2s", "--dkv-rate", "20", "--dkv-keys", "10")
     _, _, clean = load(testbed, "clean", *words)
@@ -124,7 +124,7 @@ def test_faults_left_from_before_a_test_appear_in_its_report_and_in_compare(test
 
 
 @pytest.mark.parametrize(("step_s", "workers"), [(3_600, 1), (-3_600, 0)])
-def test_step_of_the_wall_clock_changes_no_result(testbed, tmp_path, step_s, workers):
+def test_a_wall_clock_jump_does_not_change_the_results(testbed, tmp_path, step_s, workers):
     testbed.up(1)
     (tmp_path / "sitecustomize.py").write_text(STEPPING_CLOCK % (step_s, str(tmp_path / "stepped")))
     words = ("--dkv-events", "at 2s pause all; at 7s heal", "--dkv-event-time", "1", "--dkv-require", "stall<1m")

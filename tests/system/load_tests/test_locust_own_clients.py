@@ -76,7 +76,7 @@ def locust(folder, source, *words, until="False", **environ):
     return code, told, json.loads((folder / "out" / "result.json").read_text())
 
 
-def test_a_custom_client_reaches_the_temporary_cluster_that_gets_the_events(tmp_path):
+def test_a_custom_client_is_affected_by_the_events_on_a_temporary_cluster(tmp_path):
     words = ("--dkv-nodes=1", "--dkv-events=pause all; resume all", "--dkv-event-time=1.5", "--dkv-require=stall<1s")
     _, told, result = locust(tmp_path, WRITER, *words)
     assert (result["terms"], result["all"]["failed"]) == ({"stall<1s": False}, 0), told
@@ -90,7 +90,7 @@ def test_a_local_worker_gets_the_credentials_of_a_secured_cluster(testbed, tmp_p
     assert code == 0, told
 
 
-def test_a_dkv_nodes_set_by_the_user_is_kept_and_warns_unless_it_names_app_links(one_node, start, tmp_path):
+def test_a_dkv_nodes_variable_that_names_another_cluster_is_used_but_causes_a_warning(one_node, start, tmp_path):
     other = start("n1").ready["rest"]
     links = re.search(r"DKV_NODES=(\S+)", one_node.verb("app", "own"))[1]
     for nodes in (other, links):
@@ -103,7 +103,7 @@ def test_a_dkv_nodes_set_by_the_user_is_kept_and_warns_unless_it_names_app_links
         assert client.get("flags/a") == "1"
 
 
-def test_a_host_typed_into_the_web_ui_gets_no_client_environment_variables(testbed, start, tmp_path):
+def test_client_environment_variables_are_not_set_for_a_host_typed_into_the_web_ui(testbed, start, tmp_path):
     def fetched(path, **form):
         try:
             with build_opener(ProxyHandler({})).open(url + path, urlencode(form).encode() or None, PATIENCE_S):

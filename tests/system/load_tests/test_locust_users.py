@@ -85,9 +85,7 @@ def test_a_worker_watches_with_a_restricted_token_over_tls(start: Start, tmp_pat
     assert "kv:" not in table.partition("failed")[0], table
 
 
-def test_a_ramp_with_a_tag_runs_only_that_task_and_the_report_shows_the_faults(
-    testbed: Testbed, tmp_path: Path
-) -> None:
+def test_a_load_test_with_a_tag_runs_only_the_tagged_task(testbed: Testbed, tmp_path: Path) -> None:
     testbed.up(3)
     testbed.kill(["n3"])
     flags = "--dkv-ramp 0s:6,1h:6 --tags delete"
@@ -96,7 +94,9 @@ def test_a_ramp_with_a_tag_runs_only_that_task_and_the_report_shows_the_faults(
     assert "<title>n3 killed: " in report
 
 
-def test_gets_read_values_of_the_named_size_or_a_warning_says_why_not(testbed: Testbed, tmp_path: Path) -> None:
+def test_reads_get_values_of_the_requested_size_or_a_warning_says_keys_were_not_preloaded(
+    testbed: Testbed, tmp_path: Path
+) -> None:
     testbed.up(1)
     run_dir = testbed.run_dir.path
     table, _ = run_until("kv:set", tmp_path, "--dkv-read-share 0 --dkv-keys 1100", DKV_RUN_DIR=run_dir)

@@ -38,7 +38,7 @@ def locust(testbed: Testbed, events: str, flags: str, file: Path = LOADTESTS) ->
     return (*LOCUST, "-f", str(file), "--headless", *cluster, "--dkv-events", events, *flags.split())
 
 
-def test_the_manuals_shop_example_gets_event_rows_and_an_earlier_fault_is_kept(
+def test_a_load_test_of_the_example_shop_reports_its_events_and_keeps_an_earlier_fault(
     testbed: Testbed, tmp_path: Path
 ) -> None:
     def listens() -> bool:
@@ -64,7 +64,7 @@ def test_the_manuals_shop_example_gets_event_rows_and_an_earlier_fault_is_kept(
 
 
 @pytest.mark.real_starts
-def test_events_continue_while_locust_is_suspended_and_a_node_crash_fails_the_test(
+def test_a_node_crash_fails_the_load_test_even_if_locust_was_suspended_at_the_time(
     testbed: Testbed, tmp_path: Path
 ) -> None:
     def has_done(verb: str) -> bool:
@@ -111,7 +111,7 @@ def test_a_rate_that_cannot_be_sustained_ends_the_test_before_any_event(testbed:
 
 
 @pytest.mark.real_starts
-def test_a_master_kills_its_last_worker_and_fails_if_that_worker_hangs(testbed: Testbed, tmp_path: Path) -> None:
+def test_a_load_test_fails_and_kills_its_only_worker_if_that_worker_hangs(testbed: Testbed, tmp_path: Path) -> None:
     with started(tmp_path, *locust(testbed, "at 1s heal; at 600s heal", "--dkv-rate 5 --processes 1")) as process:
         wait(lambda: acts.read(testbed.run_dir, 0))
         (worker,) = (child for child in psutil.Process(process.pid).children() if "--processes" in child.cmdline())

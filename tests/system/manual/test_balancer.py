@@ -30,7 +30,7 @@ def serving(url):
     return names
 
 
-def test_a_stopping_leader_serves_until_a_second_signal(start, tmp_path):
+def test_a_leader_keeps_serving_during_its_shutdown_delay_until_a_second_signal(start, tmp_path):
     nodes = cluster(start, 3, "--on-follower", "forward", "--shutdown-delay", "600")
     with haproxy(tmp_path, [node.ready["rest"] for node in nodes]) as url:
         eventually(lambda: serving(url), {"n1", "n2", "n3"})
@@ -41,7 +41,7 @@ def test_a_stopping_leader_serves_until_a_second_signal(start, tmp_path):
         assert stopping.end() == 0
 
 
-def test_requests_are_served_while_all_nodes_fail_their_checks(start, tmp_path):
+def test_haproxy_still_forwards_requests_when_all_nodes_fail_the_health_check(start, tmp_path):
     addresses = [start("n1").ready["rest"]] * 3
     with haproxy(tmp_path, addresses, edit=lambda text: text.replace("/readyz?", "/missing?")) as url:
         eventually(lambda: "'nodes' has no server" in (tmp_path / "haproxy.log").read_text(), True)
@@ -54,7 +54,7 @@ def test_a_node_exits_by_itself_after_its_shutdown_delay(start):
     assert "stopping in 0.2 s" in node.output()
 
 
-def test_haproxy_does_not_demand_the_clients_host_in_a_nodes_certificate(start, tmp_path):
+def test_haproxy_connects_even_if_the_clients_host_header_is_not_in_the_nodes_certificate(start, tmp_path):
     def with_default_of_3_3(text):
         return text.replace("default-server ssl ", "default-server ssl sni req.hdr(host) ")  # A later sni replaces it.
 
@@ -73,7 +73,7 @@ def plain_nginx(directory, nodes):
 
 
 @pytest.mark.parametrize("proxy", [haproxy, plain_nginx])
-def test_a_refusal_is_logged_with_the_client_address_from_the_trusted_load_balancer(start, tmp_path, proxy):
+def test_a_refused_request_is_logged_with_the_client_address_sent_by_a_trusted_load_balancer(start, tmp_path, proxy):
     (tmp_path / "token").write_text("t" * 32)
     node = start("n1", "--token-file", str(tmp_path / "token"), "--trusted-proxies", "127.0.0.1")
     with proxy(tmp_path, [node.ready["rest"]] * 3) as url:

@@ -21,7 +21,7 @@ def lead_with(work):
     return names["lead"]
 
 
-async def test_the_lead_example_ends_with_its_work_and_stops_the_work_if_the_lock_is_lost(start, capsys):
+async def test_the_leader_election_example_stops_its_work_when_the_lock_is_lost(start, capsys):
     steps = []
 
     async def finish():

@@ -9,7 +9,7 @@ from tests.system.tutorial_reader import ROOT, Reader
 pytestmark = [pytest.mark.slow, pytest.mark.real_starts]
 
 
-def test_the_own_service_tutorial_works_as_printed_and_its_faults_fire(tmp_path):
+def test_the_tutorial_on_testing_a_service_works_as_printed_and_its_faults_take_effect(tmp_path):
     reader = Reader("harness/docs/own-service.md", tmp_path)
     assert not reader.has_unsaved_code
     cut, lost_reply = reader.steps

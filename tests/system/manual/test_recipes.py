@@ -65,7 +65,7 @@ def running(function, *arguments, **options):
         ended.result(PATIENCE_S)
 
 
-def test_the_rate_limit_recipe_still_admits_calls_after_a_refund_past_its_window(address):
+def test_the_rate_limit_recipe_keeps_working_after_a_refund_for_an_expired_window(address):
     with printed("A rate limit", address) as (client, names):
         assert names["admits"]("bob", window_s=0.1)
         client.wait("calls/bob", "gone", timeout=PATIENCE_S)
@@ -95,7 +95,7 @@ def test_the_settings_recipe_reloads_after_an_outage_and_can_be_stopped_during_o
 
 
 @pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
-def test_curl_waits_through_a_restart_of_its_node(start):
+def test_the_manuals_curl_command_keeps_waiting_for_a_key_through_a_node_restart(start):
     node = start("n1")
     address = node.ready["rest"]
     command = re.search(r"`(curl .*?)`", RECIPES[-1])[1].replace("127.0.0.1:30001", address)

@@ -69,7 +69,7 @@ def test_a_power_loss_reveals_the_missing_fsync_in_the_tutorials_store(
     assert done.returncode == 0, done.stdout
 
 
-def test_the_fixed_store_passes_chaos_and_finished_seeds_are_not_run_again(mended: Path) -> None:
+def test_a_repeated_chaos_run_of_the_fixed_tutorial_store_skips_seeds_that_have_passed(mended: Path) -> None:
     chaos = f"dkv_harness chaos --system {SYSTEM} --nodes 3 --network hook --port-offset {PORT_OFFSET} --time 3"
     chaos += " --faults kill-follower --every 2s --rate 20 --seeds 4 --out runs -o json"
     first, again = python(mended, *chaos.split()), python(mended, *chaos.split())
@@ -118,7 +118,7 @@ async def test_bench_measures_the_tutorials_store_without_failures(
 
 @pytest.mark.asyncio
 @pytest.mark.skipif(shutil.which("etcd") is None, reason="no etcd on PATH (Debian: etcd-server)")
-async def test_the_fixture_runs_etcd_with_role_selectors_and_concurrent_async_calls(dkv_cluster: MakeCluster) -> None:
+async def test_the_cluster_fixture_can_run_etcd_and_check_its_history(dkv_cluster: MakeCluster) -> None:
     cluster = dkv_cluster(n=3, system="etcd", port_offset=int(PORT_OFFSET))
     async with cluster.async_client(timeout_s=60) as client:
         won = await asyncio.gather(*(client.cas("owner", None, name) for name in "abc"))

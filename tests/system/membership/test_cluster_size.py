@@ -22,7 +22,7 @@ def wait_ready(node):
     eventually(lambda: node.ask("GET", "/readyz").status, 200)
 
 
-def test_a_replacement_is_ready_while_the_old_node_may_still_return(start, tmp_path):
+def test_a_replacement_node_becomes_ready_before_the_dead_node_is_removed(start, tmp_path):
     (tmp_path / "dkv.toml").write_text("[autopilot]\nremove_surplus_after_s = 3600\n")
     flags = (*SIZE, "--config", str(tmp_path / "dkv.toml"))
     n1, n2, n3 = cluster(start, 3, *flags)
@@ -39,7 +39,7 @@ def test_a_replacement_is_ready_while_the_old_node_may_still_return(start, tmp_p
     eventually(n1.voters, ["n1", "n2", "n3"])
 
 
-def test_all_hosts_of_the_last_release_are_replaced_one_by_one(start, tmp_path):
+def test_all_nodes_running_the_previous_release_can_be_replaced_one_by_one(start, tmp_path):
     (tmp_path / "dkv.toml").write_text("[autopilot]\nremove_surplus_after_s = 2\n")
     flags = (*SIZE, "--config", str(tmp_path / "dkv.toml"))
     nodes = cluster(released("0.15.0", start, tmp_path), 3, *flags)

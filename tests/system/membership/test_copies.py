@@ -22,7 +22,7 @@ def cluster_with_copy_of_n3(start: Start, copy: Path) -> list[Process]:
 
 
 @pytest.mark.parametrize("is_damaged", [False, True])
-def test_a_copied_data_directory_is_kept_out_even_while_the_original_node_restarts(
+def test_a_node_on_a_copied_data_directory_cannot_serve_even_while_the_original_restarts(
     start: Start, tmp_path: Path, is_damaged: bool
 ) -> None:
     n1, _, n3 = cluster_with_copy_of_n3(start, tmp_path / "copy")
@@ -39,7 +39,7 @@ def test_a_copied_data_directory_is_kept_out_even_while_the_original_node_restar
 
 
 @pytest.mark.parametrize("is_damaged", [False, True])
-def test_a_data_directory_left_behind_by_a_moved_node_is_kept_out_of_the_cluster(
+def test_a_node_started_on_the_old_data_directory_of_a_moved_node_cannot_serve(
     start: Start, tmp_path: Path, is_damaged: bool
 ) -> None:
     n1, _, old = cluster(start, 3)
@@ -60,7 +60,9 @@ def test_a_data_directory_left_behind_by_a_moved_node_is_kept_out_of_the_cluster
     assert old.ask("GET", "/readyz").status == old.ask("GET", "/v1/kv/colour?level=none").status == 503
 
 
-def test_a_node_on_a_copied_directory_halts_when_it_later_reaches_the_original(start: Start, tmp_path: Path) -> None:
+def test_a_node_on_a_copied_data_directory_halts_once_it_detects_the_original_node(
+    start: Start, tmp_path: Path
+) -> None:
     nodes = cluster_with_copy_of_n3(start, tmp_path / "copy")
     for node in nodes:
         node.child.send_signal(signal.SIGSTOP)
@@ -81,7 +83,7 @@ def test_a_node_with_a_new_host_name_is_not_mistaken_for_a_duplicate(start: Star
 
 
 @pytest.mark.parametrize("has_tokens", [False, True])
-def test_the_old_host_of_a_moved_node_is_kept_out_after_a_power_cut(
+def test_the_old_copy_of_a_moved_node_cannot_rejoin_even_after_all_nodes_were_down(
     start: Start, tmp_path: Path, has_tokens: bool
 ) -> None:
     start = with_root_token(start, tmp_path) if has_tokens else start
@@ -120,7 +122,7 @@ def moves_of_n2(node: Process) -> int:
 
 
 @pytest.mark.parametrize("loss", ["missing", "damaged"])
-def test_a_node_that_has_lost_its_move_counter_recovers_it_and_can_move_again(
+def test_a_node_can_change_its_address_again_after_losing_its_count_of_address_changes(
     start: Start, tmp_path: Path, loss: str
 ) -> None:
     n1, first = cluster(start, 2)
@@ -141,7 +143,7 @@ def test_a_node_that_has_lost_its_move_counter_recovers_it_and_can_move_again(
     start("n2", *join).put("colour", "green")
 
 
-def test_an_outdated_copy_logs_why_it_is_kept_out_even_if_its_peers_have_moved_too(
+def test_an_outdated_copy_of_a_node_logs_why_it_is_refused_even_if_peers_have_new_addresses(
     start: Start, tmp_path: Path
 ) -> None:
     n1, old = cluster(start, 2)

@@ -51,7 +51,7 @@ os.execv(sys.executable, [sys.executable, "-m", "dkv", "serve", *words])
 """Starts a node, but without the testbed's ``--join`` once the file exists."""
 
 
-def test_nodes_find_each_other_by_gossip_and_again_after_restarts_without_join(
+def test_nodes_rediscover_each_other_by_gossip_after_restarts_without_the_join_flag(
     testbed: Testbed, tmp_path: Path
 ) -> None:
     names = ("n1", "n2", "n3", "n4", "n5")
@@ -70,7 +70,7 @@ def test_nodes_find_each_other_by_gossip_and_again_after_restarts_without_join(
     assert not any(is_told_to_join(testbed, name) for name in names)
 
 
-def test_gossip_membership_follows_a_wiped_node_an_added_node_and_a_leaving_node(testbed: Testbed) -> None:
+def test_the_gossip_member_list_is_updated_when_nodes_are_wiped_added_or_leave(testbed: Testbed) -> None:
     testbed.up(3)
     testbed.kill(["n1"])
     shutil.rmtree(testbed.run_dir.data("n1"))
@@ -85,7 +85,7 @@ def test_gossip_membership_follows_a_wiped_node_an_added_node_and_a_leaving_node
     assert not testbed.cluster.survey(detailed=True).strangers
 
 
-def test_an_isolated_node_is_failed_in_gossip_and_alive_again_after_the_heal(testbed: Testbed) -> None:
+def test_gossip_marks_an_isolated_node_as_failed_and_as_alive_again_after_it_reconnects(testbed: Testbed) -> None:
     testbed.up(3)
     all_alive(testbed, "n1", "n2", "n3")
     testbed.verb("isolate", "n3")

@@ -78,7 +78,7 @@ def said(process: Process, *words: str) -> Callable[[], bool]:
     return lambda: all(word in process.output() for word in words)
 
 
-def test_a_wiped_founder_rejoins_its_running_cluster_instead_of_founding_a_new_one(hand: Hand) -> None:
+def test_the_first_node_rejoins_its_cluster_after_a_disk_wipe_instead_of_creating_a_new_one(hand: Hand) -> None:
     first, *_ = hand.cluster()
     hand.lose("n1")
     time.sleep(1)  # The others' waits between two dials grow to their longest.
@@ -90,7 +90,7 @@ def test_a_wiped_founder_rejoins_its_running_cluster_instead_of_founding_a_new_o
     assert "set_aside" not in word(again)
 
 
-def test_a_founder_waits_longer_than_the_maximum_redial_backoff_before_founding(hand: Hand) -> None:
+def test_the_first_node_waits_long_enough_for_old_peers_to_reconnect_before_creating_a_cluster(hand: Hand) -> None:
     hand.start("n1")  # The first start may also be that of the fork server.
     hand.lose("n1")
     began_at = time.monotonic()
@@ -98,7 +98,7 @@ def test_a_founder_waits_longer_than_the_maximum_redial_backoff_before_founding(
     assert time.monotonic() - began_at > Options().backoff_max_s
 
 
-def test_a_wiped_founder_sets_its_new_cluster_aside_when_the_old_members_return(hand: Hand, start: Start) -> None:
+def test_a_wiped_first_node_abandons_its_new_cluster_when_its_old_peers_return(hand: Hand, start: Start) -> None:
     first, second, third = hand.cluster()
     for node in (second, third):
         node.end(signal.SIGKILL)
@@ -123,7 +123,9 @@ def test_a_wiped_founder_sets_its_new_cluster_aside_when_the_old_members_return(
 
 
 @pytest.mark.parametrize("late_s", [0.0, 0.3])
-def test_a_wiped_founder_killed_while_setting_its_new_cluster_aside_still_rejoins(hand: Hand, late_s: float) -> None:
+def test_a_wiped_first_node_still_rejoins_if_it_is_killed_while_abandoning_its_new_cluster(
+    hand: Hand, late_s: float
+) -> None:
     first, second, third = hand.cluster()
     for node in (second, third):
         node.end(signal.SIGKILL)
@@ -163,7 +165,7 @@ def test_two_clusters_that_both_have_several_members_stay_separate(hand: Hand) -
     assert fourth.get("young") == "3"
 
 
-def test_a_new_node_at_the_address_of_another_clusters_member_founds_its_own_cluster(hand: Hand) -> None:
+def test_a_new_node_creates_its_own_cluster_even_at_an_address_that_another_cluster_used(hand: Hand) -> None:
     _, _, third = hand.cluster()
     third.end(signal.SIGKILL)
     hand.places["n9"] = hand.places["n3"]
@@ -174,7 +176,7 @@ def test_a_new_node_at_the_address_of_another_clusters_member_founds_its_own_clu
     assert other.voters() == ["n9"]
 
 
-def test_a_founder_without_join_warns_that_losing_its_disk_would_found_a_second_cluster(
+def test_a_first_node_without_the_join_flag_warns_that_a_disk_loss_would_create_a_second_cluster(
     start: Start, tmp_path: Path
 ) -> None:
     hand = Hand(start, tmp_path)
@@ -183,7 +185,7 @@ def test_a_founder_without_join_warns_that_losing_its_disk_would_found_a_second_
     assert "second cluster" not in joiner.output()
 
 
-def test_a_replaced_sharded_node_is_ready_only_when_it_votes_everywhere(start: Start, tmp_path: Path) -> None:
+def test_a_replacement_node_is_ready_only_once_it_is_a_voter_in_every_group(start: Start, tmp_path: Path) -> None:
     hand = Hand(start, tmp_path, "--groups", "3")
     first = hand.cluster()[0]
 

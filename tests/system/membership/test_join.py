@@ -146,7 +146,7 @@ def test_a_killed_node_is_shown_as_failed_and_remains_a_voter(start: Start) -> N
     assert [each["decision"] for each in decisions(first, second, again)] == ["promote", "promote"]
 
 
-def test_a_node_that_is_dead_longer_than_remove_failed_after_is_removed(start: Start, tmp_path: Path) -> None:
+def test_a_dead_node_is_removed_after_the_configured_timeout(start: Start, tmp_path: Path) -> None:
     (tmp_path / "dkv.toml").write_text("[autopilot]\nremove_failed_after_s = 3.0\n")
     told = ("--config", str(tmp_path / "dkv.toml"))
     first = start("n1", *told)
@@ -191,7 +191,7 @@ def test_a_node_that_restarts_on_all_new_ports_is_found_again(start: Start, tmp_
     assert moved.get("a") == "1"
 
 
-def test_a_node_that_joins_a_rest_address_asks_for_the_gossip_address_and_keeps_trying(start: Start) -> None:
+def test_a_node_told_to_join_an_http_address_logs_that_it_needs_the_gossip_address(start: Start) -> None:
     first = start("n1")
     lost = start("n2", "--join", first.ready["rest"], wait=False)
     eventually(said(lost, f"no member answers at {first.ready['rest']}", "--join wants the gossip address"), True)
@@ -206,7 +206,7 @@ def test_a_joining_node_keeps_waiting_if_no_member_answers(start: Start) -> None
     assert first.child.poll() is None
 
 
-def test_a_node_first_started_with_join_never_founds_a_cluster_after_a_restart(start: Start) -> None:
+def test_a_node_once_started_with_the_join_flag_never_creates_a_cluster_after_a_restart(start: Start) -> None:
     """Killed before it was let in, and started again without the flag, it would found a second cluster."""
     nobody = "no member answers at 127.0.0.1:1"
     told = start("n1", "--join", "127.0.0.1:1", wait=False)

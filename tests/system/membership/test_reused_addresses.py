@@ -12,7 +12,7 @@ from tests.system.releases import released
 pytestmark = [pytest.mark.slow, pytest.mark.parametrize("version", [None, "0.8.0.dev0"], ids=["new", "released"])]
 
 
-def test_clients_do_not_use_a_foreign_node_at_their_former_leaders_address(start, tmp_path, version):
+def test_clients_do_not_use_a_node_of_another_cluster_that_took_over_their_leaders_address(start, tmp_path, version):
     start_stranger, nodes = released(version, start, tmp_path) if version else start, cluster(start, 3)
     addresses, leader = [node.ready["rest"] for node in nodes], leading(nodes)
 

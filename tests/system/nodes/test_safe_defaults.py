@@ -35,7 +35,7 @@ def status_with_host(node, method, host):
         connection.close()
 
 
-def test_a_node_on_loopback_refuses_a_web_page_whose_name_resolves_to_it(start):
+def test_a_node_on_loopback_refuses_requests_with_a_foreign_host_header(start):
     node = start("n1")
     node.put("password", "secret")
     assert status_with_host(node, "GET", "page.example:7400") == 403
@@ -54,7 +54,7 @@ def test_a_node_with_a_certificate_and_tokens_refuses_a_client_that_forgets_http
     assert node.settled("GET", "/readyz").status == 200
 
 
-def test_unprotected_peer_ports_prevent_founding_a_cluster_with_tokens_but_not_a_restart(start, flags):
+def test_a_cluster_with_tokens_cannot_be_created_with_unprotected_peer_ports_but_can_restart(start, flags):
     as_the_image = ("--advertise", "127.0.0.1", "--raft", "0.0.0.0:0", "--gossip", "0.0.0.0:0", *flags["--token-file"])
     refused = start("n1", *as_the_image, wait=False)
     assert refused.wait() == NodeExit.REFUSED
@@ -88,7 +88,7 @@ def test_a_web_server_at_a_dead_members_address_gets_no_root_token(start, flags)
     assert set(authorizations) == {None}
 
 
-def test_a_joiner_with_another_secret_logs_why_it_withholds_the_root_token(start, flags):
+def test_a_joining_node_with_the_wrong_cluster_secret_logs_why_it_did_not_send_the_root_token(start, flags):
     n1 = start("n1", *flags["--token-file"], *flags["--secret-file"])
     n2 = start("n2", *flags["--token-file"], "--join", n1.ready["gossip"], wait=False)
     eventually(lambda: "was not sent the root token, because the handshake" in n2.output(), True)

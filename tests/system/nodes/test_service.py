@@ -31,14 +31,14 @@ main()
 """
 
 
-def test_signals_do_not_abort_a_start_and_a_refusal_points_out_a_misspelt_variable(tmp_path: Path) -> None:
+def test_a_signal_during_imports_does_not_keep_a_node_from_reporting_a_misspelt_variable(tmp_path: Path) -> None:
     command = [sys.executable, "-c", SIGNALLED_AT_IMPORT, "serve", "--id", "n1"]
     environment = {**os.environ, "DKV_DATADIR": str(tmp_path)}
     done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=PATIENCE_S)
     assert (done.returncode, "the nearest is DKV_DATA_DIR" in done.stderr) == (2, True)
 
 
-def test_the_first_restarted_node_notifies_systemd_of_ready_reload_and_stop(
+def test_a_node_notifies_systemd_when_it_is_ready_reloading_and_stopping(
     start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (token := tmp_path / "token").write_text("o" * 20)

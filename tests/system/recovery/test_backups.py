@@ -109,7 +109,7 @@ def test_stalled_backup_downloads_block_neither_writes_nor_other_backups(start, 
     assert "Traceback" not in node.output()
 
 
-def test_a_backup_writes_a_checkpoint_only_to_save_bytes_or_to_replace_a_damaged_one(start, tmp_path):
+def test_a_backup_writes_a_new_checkpoint_only_if_that_is_smaller_or_the_old_one_is_damaged(start, tmp_path):
     node = start("n1", "--groups", "1")
     command = ("backup", tmp_path / "file", "-n", node.ready["rest"])
     node.put("large", "x" * 1_000_000)

@@ -73,7 +73,7 @@ def contents(directory: Path) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in directory.iterdir() if path.name.startswith(data)}
 
 
-def test_a_damaged_founder_that_starts_first_waits_for_a_majority_and_then_repairs_itself(start: Start, tmp_path: Path):
+def test_a_damaged_node_that_starts_first_waits_for_a_majority_and_then_repairs_itself(start: Start, tmp_path: Path):
     nodes = cluster(start, 3)
     fill(nodes[0])
     for node in nodes:
@@ -124,7 +124,7 @@ def test_a_damaged_single_voter_serves_nothing_and_leaves_its_files_untouched(st
     assert_whole(start("n1"))
 
 
-def test_a_single_voter_starts_despite_a_damaged_entry_that_its_checkpoint_covers(start: Start, tmp_path: Path):
+def test_a_single_voter_starts_despite_a_damaged_log_entry_that_is_already_checkpointed(start: Start, tmp_path: Path):
     settings = tmp_path / "dkv.toml"
     settings.write_text("[raft_options]\ncheckpoint_entries = 20\ncheckpoint_lag = 0\n")
     node = start("n1", "--config", str(settings))
@@ -159,7 +159,7 @@ def test_a_node_whose_journal_ends_in_zeros_does_not_vote_for_a_lagging_node(sta
     assert_whole(damaged.wait_ready())
 
 
-def test_an_idle_node_whose_directory_is_swapped_stops_and_changes_nothing(start: Start, tmp_path: Path, brisk):
+def test_an_idle_node_stops_without_writing_if_its_data_directory_is_replaced(start: Start, tmp_path: Path, brisk):
     """As when a volume is mounted over the empty directory in which the node has founded a cluster."""
     directory, volume, link = tmp_path / "n1", tmp_path / "volume", tmp_path / "link"
     node = start("n1", *brisk)
@@ -188,7 +188,7 @@ def test_a_second_node_on_the_same_directory_is_refused_even_if_the_lock_file_is
 
 
 @pytest.mark.parametrize("knows", [True, False], ids=["marked", "moved while it was down"])
-def test_damaged_files_of_a_replica_that_has_moved_away_do_not_stop_its_node(
+def test_a_node_keeps_running_despite_damaged_files_of_a_replica_that_it_no_longer_hosts(
     start: Start, tmp_path: Path, brisk, knows: bool
 ):
     nodes = cluster(start, 3, *brisk)
@@ -219,7 +219,7 @@ def test_damaged_files_of_a_replica_that_has_moved_away_do_not_stop_its_node(
     assert_whole(again)
 
 
-def test_a_node_that_has_set_its_data_aside_does_not_found_a_new_cluster(start: Start, tmp_path: Path):
+def test_a_node_that_has_quarantined_its_data_does_not_create_a_new_cluster(start: Start, tmp_path: Path):
     (tmp_path / "n1" / "set-aside-n1.00000001").mkdir(parents=True)
     node = start("n1", wait=False)
     eventually(lambda: "not admitted yet" in node.output(), True)
@@ -283,7 +283,7 @@ def test_a_running_node_rewrites_its_damaged_files(start: Start, tmp_path: Path,
     assert_whole(again)
 
 
-def test_a_damaged_checkpoint_that_a_joiner_refuses_is_rewritten(start: Start, tmp_path: Path):
+def test_a_node_rewrites_its_checkpoint_when_a_joining_node_rejects_it_as_damaged(start: Start, tmp_path: Path):
     settings = tmp_path / "dkv.toml"
     settings.write_text("[raft_options]\ncheckpoint_entries = 20\ncheckpoint_lag = 0.1\nkeep_entries = 2\n")
     founder = start("n1", "--config", str(settings))

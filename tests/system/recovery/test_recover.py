@@ -67,7 +67,7 @@ def never_serve(*nodes):
         assert "Traceback" not in node.output()
 
 
-def test_nodes_replaced_by_a_recovery_stop_permanently_and_their_data_can_be_restored(run, tmp_path):
+def test_old_nodes_stop_permanently_after_a_disaster_recovery_but_their_data_can_be_restored(run, tmp_path):
     # These files are still there if the command is killed right after its transaction.
     for path in Path(recover(tmp_path / "n1")["kept"]).iterdir():
         if not path.name.startswith("log.db"):
@@ -88,7 +88,7 @@ def test_nodes_replaced_by_a_recovery_stop_permanently_and_their_data_can_be_res
     assert run("n4").get("late") == "2"
 
 
-def test_a_recovered_node_at_a_new_address_stops_the_old_nodes_even_after_two_recoveries(run, tmp_path):
+def test_old_nodes_never_serve_again_after_two_recoveries_at_new_addresses(run, tmp_path):
     first = recover(tmp_path / "n1")
     survivor = run("n1", moved=True)
     joiner = run("n4", "--join", survivor.ready["gossip"])
@@ -101,7 +101,7 @@ def test_a_recovered_node_at_a_new_address_stops_the_old_nodes_even_after_two_re
     assert last.get("old") == "1"
 
 
-def test_running_old_nodes_stop_only_for_a_recovered_node_that_has_their_secret(run, tmp_path):
+def test_old_nodes_stop_for_a_recovered_node_only_if_it_has_the_same_cluster_secret(run, tmp_path):
     recover(tmp_path / "n1")
     old = [run("n2", wait=False), run("n3", wait=False)]
     assert [node.wait_ready().get("late") for node in old] == ["2", "2"]
@@ -115,7 +115,7 @@ def test_running_old_nodes_stop_only_for_a_recovered_node_that_has_their_secret(
     assert [node.wait() for node in old] == [0, 0]
 
 
-def test_an_old_node_finds_the_recovered_node_by_gossip_and_stops_if_both_have_moved(run, tmp_path):
+def test_an_old_node_stops_when_it_finds_the_recovered_node_even_if_both_have_new_addresses(run, tmp_path):
     recover(tmp_path / "n1")
     survivor = run("n1", moved=True)
     never_serve(run("n2", "--join", survivor.ready["gossip"], moved=True, wait=False))

@@ -24,7 +24,7 @@ WRITES_MAX = 100_000
 
 
 @pytest.mark.parametrize("groups", [1, 3])
-def test_a_restored_live_copy_has_all_earlier_writes_or_warns_that_it_may_not(groups, start, tmp_path):
+def test_restoring_a_copy_of_a_running_node_keeps_all_earlier_writes_or_warns_of_possible_loss(groups, start, tmp_path):
     (tmp_path / "dkv.toml").write_text("[raft_options]\ncheckpoint_entries = 50\nkeep_entries = 2\n")
     node = start("n1", "--config", str(tmp_path / "dkv.toml"), "--groups", str(groups))
     revisions, earlier, stop = [], [], Event()

@@ -41,7 +41,7 @@ def read_to_end(events):
     return text
 
 
-def test_only_one_of_three_nodes_restored_from_one_backup_serves_and_the_others_can_join(start, tmp_path):
+def test_only_one_node_serves_if_three_nodes_are_restored_from_the_same_backup(start, tmp_path):
     restore(start("old"), "n1", "n2", "n3")
     n3 = start("n3")
     watch, _ = n3.connect()
@@ -67,7 +67,7 @@ def test_only_one_of_three_nodes_restored_from_one_backup_serves_and_the_others_
 
 
 @pytest.mark.parametrize(("write", "groups"), [("key", "1"), ("lock", "1"), ("key", "3")])
-def test_of_two_restored_nodes_the_one_with_new_writes_serves_even_after_a_restart(start, write, groups):
+def test_the_node_with_new_writes_keeps_serving_when_two_restored_nodes_meet(start, write, groups):
     restore(start("old"), "n1", "n2")
     n1, n2 = (start(name, "--groups", groups) for name in ("n1", "n2"))
     with Client(n2.ready["rest"], PATIENCE_S) as client:
@@ -80,7 +80,7 @@ def test_of_two_restored_nodes_the_one_with_new_writes_serves_even_after_a_resta
     eventually(lambda: (yields(n1), yields(n2)), (True, False))
 
 
-def test_a_restored_node_yields_to_the_original_cluster_only_if_it_joins_it(start, tmp_path):
+def test_a_restored_node_stops_serving_only_if_it_is_told_to_join_the_original_cluster(start, tmp_path):
     n1, n2, n3 = cluster(start, 3)
     n3.end()
     (tmp_path / "n3").rename(tmp_path / "n3.lost")
@@ -113,7 +113,7 @@ def test_a_restored_node_yields_to_the_original_cluster_only_if_it_joins_it(star
 
 
 @pytest.mark.parametrize("has_tokens", [False, True])
-def test_a_second_restore_serves_once_the_nodes_of_the_first_are_emptied(start, tmp_path, has_tokens):
+def test_a_second_restored_node_serves_only_after_the_first_restored_cluster_is_wiped(start, tmp_path, has_tokens):
     restore(start("old"), "n1", "n9")
     start = with_root_token(start, tmp_path) if has_tokens else start
     n1, n2 = cluster(start, 2)
@@ -131,7 +131,7 @@ def test_a_second_restore_serves_once_the_nodes_of_the_first_are_emptied(start, 
     assert n9.get("colour") == "green"
 
 
-def test_restore_warns_against_naming_the_original_cluster_in_join(start, tmp_path):
+def test_the_restore_command_warns_against_joining_the_original_cluster(start, tmp_path):
     restore(start("old"))
     advice = dkv("restore", tmp_path / "saved", "--data-dir", tmp_path / "copy").stdout
     assert "If its --join names a running node of the original cluster, this node yields" in advice

@@ -23,7 +23,7 @@ def test_invalid_dkv_shards_commands_exit_with_code_2(line: str) -> None:
 
 
 @pytest.mark.slow
-def test_dkv_shards_splits_a_cluster_moves_data_and_reports_a_group_without_a_leader(testbed: Testbed) -> None:
+def test_the_shards_command_splits_a_cluster_moves_data_and_reports_a_group_without_a_leader(testbed: Testbed) -> None:
     testbed.verb("up", "3", "-d", "--groups", "1")
     addresses = {member.name: member.rest for member in testbed.survey().members}
 

@@ -127,7 +127,7 @@ def test_a_restored_cluster_is_sharded_again(old, start, tmp_path):
     has_all(start("n1", "--groups", "3"), old)
 
 
-def test_two_surviving_directories_are_recovered_together_into_one_cluster(old, start, tmp_path):
+def test_the_data_directories_of_two_surviving_nodes_are_recovered_into_one_cluster(old, start, tmp_path):
     shutil.copytree(old.home, tmp_path, dirs_exist_ok=True)
     both = ("recover", "--data-dir", tmp_path / "n1", "--data-dir", tmp_path / "n2", "--yes")
     assert "the majority is not lost" in dkv(*both, code=1).stderr
@@ -139,7 +139,7 @@ def test_two_surviving_directories_are_recovered_together_into_one_cluster(old, 
 
 
 @pytest.mark.parametrize(("name", "said"), [("n1", "only an outdated copy"), ("n2", "Nobody has")])
-def test_recover_reports_the_slots_that_a_survivor_lacks_and_needs_partial_to_continue(old, name, said, tmp_path):
+def test_recovery_lists_the_missing_slots_and_continues_only_with_the_partial_flag(old, name, said, tmp_path):
     directory, lacking = shutil.copytree(old.home / name, tmp_path / name), slots_without(name, old.table)
     recover = ("recover", "--data-dir", directory, "--yes", "--force")
     for command in (recover, ("restore", directory, "--data-dir", tmp_path / "look")):

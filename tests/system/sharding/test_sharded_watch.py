@@ -76,7 +76,7 @@ def scanned(node: Process, prefix: str, **options: Any) -> str:
         return scan.token
 
 
-def test_a_watch_delivers_every_change_once_through_sharding_moves_and_a_lost_group(start: Start) -> None:
+def test_a_watch_delivers_every_change_once_despite_sharding_slot_moves_and_a_group_outage(start: Start) -> None:
     nodes = cluster(start, 3)
     with ExitStack() as stack:
 

@@ -182,7 +182,7 @@ def test_a_token_is_revoked_in_all_groups_at_once(start, tmp_path):
                 app.set(key, "y")
 
 
-def test_one_group_per_node_supports_pipelines_shared_calls_and_split_batches(start):
+def test_pipelines_and_batches_work_in_a_cluster_with_one_group_per_node(start):
     nodes = cluster(start, 3, "--groups", "per-node", "--replicas", "1")
     eventually(lambda: len(table(nodes[0])["groups"]), 3)
     shards = settled(nodes)

@@ -30,6 +30,6 @@ def test_data_written_by_earlier_versions_is_complete_before_and_after_migration
             eventually((tmp_path / "n1" / "journal").exists, True)
 
 
-def test_the_archives_include_the_data_format_of_this_version():
+def test_the_test_archives_include_the_data_format_of_the_current_version():
     assert NEWEST in ARCHIVES, "python -m tests.system.kept_data makes it"
     assert NEWEST_SHARDED in ARCHIVES, "python -m tests.system.kept_data --sharded makes it"

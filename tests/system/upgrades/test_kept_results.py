@@ -53,7 +53,7 @@ def test_the_same_chaos_command_runs_again_in_the_folder_of_an_earlier_release(n
     assert version_of(f"{name}/seed-1") == dkv.__version__
 
 
-def test_a_chaos_command_with_other_faults_leaves_the_folder_alone():
+def test_a_chaos_run_with_different_faults_refuses_to_overwrite_an_earlier_result_folder():
     before = files_in("chaos/seed-1")
     done = run(*command("chaos", USERS_FILE), "--faults", "kill")
     assert done.returncode == 64, done.stdout

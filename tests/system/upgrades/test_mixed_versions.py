@@ -76,7 +76,7 @@ def test_a_node_can_be_downgraded_only_until_all_nodes_have_run_the_new_version_
 
 
 @pytest.mark.parametrize(("groups", "level_before"), [(1, 2), (3, 3)])
-def test_an_upgraded_node_converts_its_log_and_can_be_downgraded_only_by_rejoining_empty(
+def test_an_upgraded_node_can_be_downgraded_only_by_wiping_it_and_rejoining(
     start: Start, tmp_path: Path, groups: int, level_before: int
 ) -> None:
     start_old = released("0.5.0.dev0", start, tmp_path)
@@ -132,9 +132,7 @@ def test_a_damaged_node_repairs_itself_among_members_of_an_older_version(start: 
 
 
 @pytest.mark.parametrize("groups", [1, 3])
-def test_request_ids_become_scoped_to_each_token_after_an_upgrade_and_keep_their_answers(
-    start: Start, tmp_path: Path, groups: int
-) -> None:
+def test_request_ids_are_separate_for_each_token_after_an_upgrade(start: Start, tmp_path: Path, groups: int) -> None:
     (tmp_path / "token").write_text(root := "r" * 20)
     flags = ("--token-file", str(tmp_path / "token"), "--anonymous", "allow")
     nodes = cluster(released("0.5.0.dev0", start, tmp_path), 2, *flags)
@@ -236,7 +234,7 @@ with Client(sys.argv[1], timeout=60) as client:
 
 
 @pytest.mark.parametrize("groups", [1, 2])
-def test_gets_carry_request_ids_only_after_the_last_old_node_is_upgraded(
+def test_reads_in_a_batch_get_request_ids_only_after_the_last_old_node_is_upgraded(
     start: Start, tmp_path: Path, groups: int
 ) -> None:
     nodes = cluster(released("0.8.0.dev0", start, tmp_path), 2)

@@ -183,7 +183,7 @@ def test_a_snapshot_of_another_group_or_cluster_is_refused(store, tmp_path, clus
     assert os.listdir(tmp_path / "there") == []
 
 
-def test_a_snapshot_whose_base_entry_holds_an_arbitrary_pickle_is_refused(store, tmp_path):
+def test_a_snapshot_with_a_malicious_pickle_in_place_of_a_membership_change_is_refused(store, tmp_path):
     (tmp_path / "there").mkdir()
     base = (Entry(NO_OP, 49, 3), Entry(b"\x02cos\nsystem\n(S'true'\ntR.", 50, 4))
     writer = store.create(CheckpointHeader("c", 1, *base, (A,)))

@@ -25,7 +25,7 @@ OUTCOMES = {
 
 
 @pytest.mark.slow
-def test_no_kind_of_damage_to_any_block_of_a_data_file_causes_silent_data_loss(tmp_path):
+def test_damage_to_any_block_of_a_data_file_never_causes_silent_data_loss(tmp_path):
     results = []
     for moment, file in (("roll", ""), ("append", "journal"), ("vote", "journal")):  # The other files are the same.
         (tmp_path / moment).mkdir()

@@ -38,7 +38,7 @@ def test_make_directory_syncs_the_parent_of_every_directory_it_creates(tmp_path:
     assert (tmp_path / "a" / "b" / "data").stat().st_mode & 0o777 == 0o700
 
 
-def test_a_directory_left_unsynced_by_a_killed_start_is_synced_by_the_next_start(tmp_path: Path) -> None:
+def test_a_start_syncs_the_directories_that_an_interrupted_earlier_start_created(tmp_path: Path) -> None:
     (tmp_path / "a" / "b").mkdir(parents=True)
     files = Notes(tmp_path)
     make_directory(files, tmp_path / "a" / "b" / "data")
@@ -85,7 +85,7 @@ def test_an_unusable_data_directory_path_gives_a_startup_error_not_a_damage_repo
     assert "damaged" not in str(refusal.value)
 
 
-def test_check_access_names_the_unusable_file_and_leaves_no_files_behind(tmp_path: Path) -> None:
+def test_the_access_check_of_the_data_directory_names_the_unusable_file(tmp_path: Path) -> None:
     check_access(tmp_path / "missing")
     check_access(tmp_path)
     for name in ("lock", "log.db", "log.db-wal"):

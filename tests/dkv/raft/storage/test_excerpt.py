@@ -31,7 +31,7 @@ def chunks_of(excerpt, size_bytes):
 
 
 @pytest.mark.parametrize("size_bytes", [3, 8, 17, 1 << 20])
-def test_an_excerpt_streams_in_any_chunk_size_even_after_its_checkpoint_is_discarded(store, size_bytes):
+def test_a_backup_excerpt_can_still_be_streamed_after_its_checkpoint_is_deleted(store, size_bytes):
     excerpt = Excerpt(store.open(1), [Entry(command, index, 1) for index, command in enumerate(COMMANDS, 2)])
     store.discard([1])
     chunks, records = list(chunks_of(excerpt, size_bytes)), Records()

@@ -83,6 +83,6 @@ def test_an_unreadable_journal_block_is_repaired_from_the_second_copy(tmp_path, 
     [(2 * half("012fff"), True), (half("012fff"), True), (bytes(12 * BLOCK_BYTES), False), (b"", False)],
     ids=["whole", "half copied", "zeros", "empty"],
 )
-def test_a_journal_is_foreign_if_it_has_records_and_none_carries_this_logs_salt(data, is_foreign):
+def test_a_journal_whose_records_all_have_a_different_salt_is_detected_as_another_nodes_file(data, is_foreign):
     assert journal.is_foreign(data, SALT + 2) == is_foreign
     assert not journal.is_foreign(data, SALT)

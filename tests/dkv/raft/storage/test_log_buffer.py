@@ -77,7 +77,7 @@ def test_setting_an_unchanged_term_and_vote_causes_no_write():
     assert not log.end_turn()
 
 
-def test_a_new_commit_index_alone_is_written_only_after_a_bounded_number_of_turns():
+def test_a_change_of_only_the_commit_index_is_written_to_disk_after_a_bounded_delay():
     log = buffer_with(10)
     log.set_commit_index(7)
     assert [log.end_turn() for _ in range(COMMIT_INDEX_TURNS_MAX)] == [False] * (COMMIT_INDEX_TURNS_MAX - 1) + [True]
@@ -111,7 +111,7 @@ def test_loading_the_log_with_unwritten_changes_fails_an_assertion():
         ),
     ],
 )
-def test_change_kinds_lists_the_pending_changes_until_they_are_written(change_kinds, calls):
+def test_the_log_buffer_lists_the_kinds_of_pending_changes_until_they_are_written(change_kinds, calls):
     log = buffer_with(10)
     for call in calls:
         call(log)

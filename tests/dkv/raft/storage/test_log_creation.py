@@ -111,7 +111,7 @@ def test_an_old_sqlite_log_is_converted_completely_and_only_once(origin, in_memo
     assert marked_identity(directory, OS_FILES) == b"n1"
 
 
-def test_a_missing_temporary_directory_during_conversion_asks_to_set_tmpdir(stopped, monkeypatch):
+def test_log_conversion_without_a_temporary_directory_fails_with_advice_to_set_tmpdir(stopped, monkeypatch):
     monkeypatch.setattr(log_database, "IN_MEMORY_BYTES_MAX", -1)
     monkeypatch.setattr("tempfile.tempdir", str(stopped / "missing"))
     refusal(stopped, StartupError, "set TMPDIR")
@@ -173,13 +173,13 @@ def test_a_flipped_bit_in_an_old_sqlite_log_is_harmless_or_refused(stopped, tmp_
     assert outcomes == {"harmless", "refused"}
 
 
-def test_commits_behind_a_bad_frame_of_the_wal_are_not_dropped_silently(killed):
+def test_a_corrupt_frame_in_the_middle_of_the_sqlite_wal_is_reported_as_damage(killed):
     wal = files_in(killed)["log.db-wal"]
     lay(killed, {"log.db-wal": with_bit_flipped(wal, len(wal) * 3 // 4, 0)})
     refusal(killed, Damaged, r"log\.db-wal is damaged")
 
 
-def test_a_wal_without_its_database_is_damage(killed):
+def test_a_sqlite_wal_file_without_a_database_file_is_reported_as_damage(killed):
     (killed / "log.db").unlink()
     refusal(killed, Damaged, r"log\.db is missing or empty")
 
@@ -193,7 +193,7 @@ def test_an_unreadable_block_in_the_sqlite_wal_is_reported_as_damage(killed):
         storage_on(files)
 
 
-def test_segments_without_journal_and_log_db_are_damage_rather_than_a_new_directory(tmp_path):
+def test_a_directory_with_log_segments_but_no_journal_or_database_is_reported_as_damaged(tmp_path):
     with closing(Storage(tmp_path)) as storage:
         storage.write_identity(b"n1")
     for name in ("journal", "log.db"):
@@ -208,7 +208,7 @@ def test_a_database_of_a_newer_dkv_or_of_another_program_is_refused(stopped, tmp
     refusal(tmp_path / "other", StartupError, "another program")
 
 
-def test_a_torn_wal_is_read_as_sqlite_reads_it(killed, tmp_path):
+def test_our_wal_reader_and_sqlite_recover_the_same_database_from_a_truncated_wal(killed, tmp_path):
     """What a power cut leaves: the file up to some byte after the last fsync that returned."""
     files = files_in(killed)
     wal, results = files["log.db-wal"], set()
@@ -241,7 +241,9 @@ def test_log_conversion_survives_an_interruption_at_any_step():
         ("_rename", "files.fsync_directory(directory)", "pass"),
     ],
 )
-def test_the_conversion_simulation_detects_a_mutant_that_skips_a_step(function, old, new, monkeypatch):
+def test_the_log_conversion_simulation_fails_if_a_conversion_step_is_deliberately_removed(
+    function, old, new, monkeypatch
+):
     mutant = edit(log_creation, function, (old, new))
     monkeypatch.setattr(log_creation, function, mutant.make(getattr(log_creation, function)))
     with pytest.raises((Violation, StartupError, sqlite3.DatabaseError)):

@@ -92,7 +92,7 @@ def test_a_write_after_the_data_directory_was_swapped_fails_and_changes_nothing_
         assert (storage.identity, len(storage.entries(1))) == (b"ours", 3)
 
 
-def test_commits_before_a_directory_swap_is_detected_go_to_the_original_directory(tmp_path, monkeypatch):
+def test_commits_go_to_the_original_data_directory_until_its_replacement_is_detected(tmp_path, monkeypatch):
     other, path, moved = theirs(tmp_path, JOURNAL), tmp_path / "ours", tmp_path / "moved"
     before = contents_of(other)
     with opened(path) as storage:
@@ -126,7 +126,7 @@ def test_a_directory_swapped_in_just_after_the_check_is_not_modified(tmp_path):
 
 @pytest.mark.parametrize("write", ["commit", "roll", "scrub", "identity"])
 @pytest.mark.parametrize("put", [shutil.copyfile, shutil.move])
-def test_another_nodes_log_files_placed_over_a_running_log_are_not_modified(tmp_path, put, write):
+def test_a_running_node_refuses_to_write_to_log_files_copied_in_from_another_node(tmp_path, put, write):
     other, path = theirs(tmp_path), tmp_path / "ours"
     before = {name: data for name, data in contents_of(other).items() if name != "lock"}
     with opened(path) as storage:
@@ -158,7 +158,9 @@ def test_another_nodes_database_moved_into_a_running_nodes_directory_is_not_modi
         (SQLITE, JOURNAL, "[js]*"),
     ],
 )
-def test_a_start_refuses_a_directory_mixing_two_nodes_logs_and_changes_no_file(tmp_path, level, other_level, pattern):
+def test_startup_refuses_a_data_directory_with_log_files_from_two_different_nodes(
+    tmp_path, level, other_level, pattern
+):
     with opened(tmp_path / "ours", level) as storage:
         append(storage)
     for path in theirs(tmp_path, other_level).glob(pattern):

@@ -106,7 +106,7 @@ def test_a_disk_that_drops_all_unflushed_writes_keeps_exactly_the_acknowledged_e
 
 @pytest.mark.plain
 @pytest.mark.slow
-def test_a_mutant_that_skips_the_log_fsync_loses_data_only_on_the_volatile_disk(run_lives):
+def test_simulated_power_loss_exposes_a_deliberately_omitted_fsync_of_the_log(run_lives):
     careless = {"mutant": "no_sync_of_the_log", "turns": 3}
     kept, (directory, promised) = run_lives([{"disk": disk, **careless} for disk in ({}, VOLATILE)])
     assert_kept(*kept)
@@ -117,7 +117,7 @@ def test_a_mutant_that_skips_the_log_fsync_loses_data_only_on_the_volatile_disk(
 
 @pytest.mark.parametrize("mutant", ["no_sync_of_files", "no_sync_of_directories"])
 @pytest.mark.slow
-def test_a_mutant_that_skips_a_checkpoint_fsync_loses_it_only_on_the_volatile_disk(run_lives, mutant):
+def test_simulated_power_loss_exposes_a_deliberately_omitted_fsync_of_a_checkpoint(run_lives, mutant):
     lives = [{"disk": disk, "turns": 4, **life} for disk in ({}, VOLATILE) for life in ({}, {"mutant": mutant})]
     *kept, lost = run_lives(lives)
     for directory, promised in kept:

@@ -260,7 +260,7 @@ def test_concurrent_commits_and_identity_writes_lose_no_data(tmp_path, open_stor
 
 
 @pytest.mark.parametrize("levels", [(LATEST,), (JOURNAL, LATEST), (LATEST, JOURNAL)])
-def test_a_version_that_knows_an_older_format_refuses_the_journal(levels, tmp_path, monkeypatch):
+def test_an_older_dkv_version_refuses_a_journal_written_in_a_newer_format(levels, tmp_path, monkeypatch):
     storage = Storage(tmp_path)
     storage.write_identity(b"n1")
     for level in levels:
@@ -284,7 +284,9 @@ def write_entries(storage, make_entry, count, size_bytes=0):
         storage.commit()
 
 
-def test_small_limits_make_many_segments_which_open_with_the_default_limits(tmp_path, open_storage, make_entry, caplog):
+def test_a_log_written_with_small_segment_limits_can_be_opened_with_the_default_limits(
+    tmp_path, open_storage, make_entry, caplog
+):
     with open_storage(tmp_path, options=SMALL) as storage:
         write_entries(storage, make_entry, 20, 500)
     count = len([*tmp_path.glob("segment-*")])
@@ -296,7 +298,9 @@ def test_small_limits_make_many_segments_which_open_with_the_default_limits(tmp_
 
 
 @pytest.mark.parametrize(("torn_halves", "last_index"), [((), 2), ((1,), 2), ((0, 1), 1)])
-def test_a_start_reports_a_torn_record(tmp_path, open_storage, make_entry, caplog, torn_halves, last_index):
+def test_startup_logs_a_message_if_the_last_journal_record_is_partly_written(
+    tmp_path, open_storage, make_entry, caplog, torn_halves, last_index
+):
     with open_storage(tmp_path, options=SMALL) as storage:
         write_entries(storage, make_entry, 1)
     data = bytearray((tmp_path / "journal").read_bytes())

@@ -164,7 +164,7 @@ def fill(path, leave_bytes):
 
 
 @pytest.mark.root
-def test_a_full_disk_harms_nothing_and_the_same_commit_succeeds_later(tmp_path, open_storage, make_entry):
+def test_a_commit_that_failed_on_a_full_disk_succeeds_once_space_is_freed(tmp_path, open_storage, make_entry):
     with small_disk(tmp_path / "disk", 4 * 1024 * 1024) as disk:
         with open_storage(disk) as storage:
             storage.found_group(1, ["a.00000001"])
@@ -203,9 +203,7 @@ def test_a_full_disk_harms_nothing_and_the_same_commit_succeeds_later(tmp_path, 
 
 
 @pytest.mark.root
-def test_on_a_full_disk_commits_succeed_while_the_journal_has_space_and_resume_later(
-    tmp_path, open_storage, make_entry
-):
+def test_commits_succeed_on_a_full_disk_while_the_preallocated_journal_has_space(tmp_path, open_storage, make_entry):
     with small_disk(tmp_path / "disk", 4 * 1024 * 1024) as disk:
         with open_storage(disk) as storage:
             storage.found_group(1, ["a.00000001"])

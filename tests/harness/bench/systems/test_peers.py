@@ -34,7 +34,7 @@ WIDE = (cell("batch-100"), cell("scan-100", "linearizable"), cell("txn-2"), cell
     [("etcd-grpc", (GET, *WIDE)), ("nats", (SET,)), ("zookeeper", (GET,))],
     ids=["etcd", "nats", "zk"],
 )
-async def test_other_systems_serve_every_benchmark_load_and_their_counters_agree(
+async def test_competing_systems_serve_every_benchmark_load_and_report_matching_request_counts(
     system: str, cells: Sequence[Cell], tmp_path: Path
 ) -> None:
     """One node each. A NATS that is too old for a benchmark still speaks the protocol."""

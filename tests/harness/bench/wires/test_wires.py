@@ -127,7 +127,7 @@ def test_grpc_headers_decode_correctly_while_the_hpack_table_grows(paths: list[s
     assert sum(len(block) > 6 for block in blocks) == len(set(paths))
 
 
-def test_grpc_answers_may_overtake_each_other_and_pings_are_answered() -> None:
+def test_grpc_replies_arriving_out_of_order_are_matched_to_their_requests() -> None:
     wire = GrpcWire(ADDRESS, 7)
     for now_ns in (10, 20):
         sent(wire, ETCD.set("k", "v"), now_ns=now_ns)

@@ -40,7 +40,7 @@ def test_connect_and_get_requests_have_the_bytes_of_the_zookeeper_protocol() -> 
         (creations([("k1", "v"), ("k2", "w")]).body, 1),
     ],
 )
-def test_packets_counts_the_replies_to_expect_for_a_request_body(body: bytes, count: int) -> None:
+def test_the_number_of_expected_replies_is_derived_from_the_request_body(body: bytes, count: int) -> None:
     assert wire.packets(body) == count
 
 
@@ -99,5 +99,5 @@ def test_a_reply_in_another_protocol_raises_value_error() -> None:
         ("", None),
     ],
 )
-def test_mode_parses_the_servers_role_from_its_status_text(told: str, found: tuple[bool, int] | None) -> None:
+def test_the_server_role_is_parsed_from_zookeepers_status_text(told: str, found: tuple[bool, int] | None) -> None:
     assert wire.mode(told) == found

@@ -20,7 +20,7 @@ def spelt(links):
         (NodeFault.FULL_DISK, "", ""),
     ],
 )
-def test_a_fault_breaks_only_the_links_of_its_node(fault, cut, dropping):
+def test_a_node_fault_breaks_only_the_links_of_the_affected_node(fault, cut, dropping):
     cuts, shapes = Faults({"a": fault}).links("abc", can_drop=True)
     assert (spelt(cuts), spelt(shapes)) == (cut, dropping)
     assert all(shape == DROPPED for shape in shapes.values())
@@ -31,6 +31,6 @@ def test_a_system_that_cannot_drop_single_messages_gets_link_cuts_instead():
     assert (spelt(cuts), shapes) == ("ab ba", {})
 
 
-def test_held_messages_stay_held_when_their_link_breaks():
+def test_a_link_keeps_its_message_delay_when_another_fault_adds_message_loss():
     _, shapes = Faults({"a": NodeFault.LATE}, {("b", "a"): HELD}).links("ab", can_drop=True)
     assert shapes["b", "a"] == Shape(delay_s=HELD.delay_s, loss=1.0)

@@ -23,11 +23,11 @@ def status(voters, last, commit=None, term=1, groups=()):
         pytest.param({"a": status("ad", 5), "d": status("", 0)}, True, id="a voter need not know of its vote"),
     ],
 )
-def test_is_majority_accounts_for_nodes_that_disagree_on_the_voters(statuses, is_majority):
+def test_the_majority_check_handles_nodes_that_disagree_on_the_voter_list(statuses, is_majority):
     assert majorities.is_majority([*statuses], statuses) == is_majority
 
 
-def test_every_group_needs_a_majority_of_open_replicas():
+def test_a_set_of_nodes_counts_as_a_majority_only_if_it_is_one_in_every_raft_group():
     replica = (Replica(2, "follower", voters=tuple("abd")),)
     statuses = {node: status("abcde", 5, groups=replica if node in "ab" else ()) for node in "abcde"}
     assert majorities.bare_majorities("abcde", statuses) == [tuple("abc"), tuple("abd"), tuple("abe")]
@@ -37,12 +37,12 @@ def test_a_node_that_never_answered_is_in_no_majority():
     assert not majorities.is_majority("ab", {"a": status("ab", 5)})
 
 
-def test_sure_voters_excludes_a_node_whose_removal_may_be_in_effect():
+def test_a_node_with_an_uncommitted_removal_is_not_counted_as_a_definite_voter():
     statuses = {"a": status("ab", 6, 5), "b": status("abc", 5), "c": status("abc", 5)}
     assert majorities.sure_voters("abc", statuses) == ["a", "b"]
 
 
-def test_choosing_a_majority_prefers_wanted_nodes_and_then_nodes_that_disagree():
+def test_the_chosen_majority_contains_the_requested_nodes_or_else_favours_outdated_nodes():
     statuses = {"a": status("abc", 5), "b": status("abc", 5), "c": status("abc", 3, term=0)}
     possible = majorities.bare_majorities("abc", statuses)
 

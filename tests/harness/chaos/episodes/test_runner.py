@@ -79,7 +79,7 @@ def ignoring_faults(system):
         *({"activity": Activity.REQUESTS, "obstacle": obstacle, "at": "AppendEntries"} for obstacle in Obstacle),
     ],
 )
-def test_faults_that_the_nodes_ignore_leave_the_run_undecided(tmp_path, fields):
+def test_the_verdict_is_undecided_if_the_injected_faults_had_no_effect(tmp_path, fields):
     pair = planned(Episodes(kinds=PORTABLE, steps=(Step(number=1, episode=1, **fields),), is_timed=False), 2)
     assert all(covered_by(executed(tmp_path / "sound", pair)).faults.values())
     verdict = executed(tmp_path / "ignored", pair, target=ignoring_faults)
@@ -87,7 +87,7 @@ def test_faults_that_the_nodes_ignore_leave_the_run_undecided(tmp_path, fields):
     assert [check.name for check in verdict.checks if check.validity != "valid"] == [checks.HARM]
 
 
-def test_recovering_only_after_healing_is_a_liveness_violation_with_its_steps_listed(tmp_path):
+def test_a_majority_that_serves_only_after_the_fault_is_healed_violates_liveness(tmp_path):
     verdict = executed(tmp_path, planned(ISOLATED_LEADER), target=without_failover)
     assert liveness_of(verdict).validity == "invalid"
     assert "did not serve a read within 20 s" in verdict.sentence
@@ -104,7 +104,7 @@ def test_a_step_can_aim_its_fault_at_the_leader(tmp_path, choice):
     assert covered_by(verdict).faults == {"isolate-leader": 1}
 
 
-def test_with_keep_going_a_violation_ends_only_its_episode(tmp_path):
+def test_the_keep_going_option_continues_with_the_next_episode_after_a_violation(tmp_path):
     steps = (*ISOLATED_LEADER.steps, Step(number=2, episode=2, keeps_leader=True))
     episodes = Episodes(kinds=PORTABLE, steps=steps, is_timed=False)
     verdict = executed(tmp_path, planned(episodes), target=without_failover, keep_going=True)
@@ -112,7 +112,7 @@ def test_with_keep_going_a_violation_ends_only_its_episode(tmp_path):
     assert covered_by(verdict).episodes["majorities that served"] == 1
 
 
-def test_a_known_failure_pattern_in_the_wording_of_version_0_13_still_matches(tmp_path):
+def test_a_known_failure_pattern_written_for_version_0_13_matches_the_current_message(tmp_path):
     check = liveness_of(executed(tmp_path, planned(ISOLATED_LEADER), target=without_failover))
     pattern = r"did not serve a write and a read within 20 s, although only n\d had a fault"
     assert Known(name="old", checks=(liveness.NAME,), sentence=pattern).covers(check)
@@ -125,7 +125,7 @@ def test_an_overloaded_machine_skips_the_check_and_leaves_the_run_undecided(tmp_
 
 
 @pytest.mark.slow
-def test_a_failure_shrinks_to_the_step_that_causes_it(tmp_path):
+def test_shrinking_a_failed_plan_keeps_only_the_step_that_causes_the_failure(tmp_path):
     harmless = {"faults": (NodeFault.PAUSED,)}
     steps = [Step(number=number, episode=(number + 2) // 3, **harmless) for number in range(1, 7)]
     steps[4] = Step(number=5, episode=2, choice=0.99)
@@ -189,7 +189,7 @@ def test_a_long_step_log_is_truncated_but_keeps_every_violation():
     assert lines[LINES_MAX] == lines[-1] == "…"
 
 
-def test_the_timeline_shows_the_cut_of_all_links_and_each_part_of_a_fault(tmp_path):
+def test_the_report_timeline_shows_every_fault_of_a_step_with_the_affected_links(tmp_path):
     step = Step(
         number=1,
         episode=1,

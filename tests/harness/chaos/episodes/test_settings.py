@@ -16,7 +16,7 @@ def config_of(path, settings):
 
 
 @pytest.mark.parametrize("has_load", [False, True])
-def test_a_node_accepts_every_randomly_drawn_limit_unchanged(tmp_path, has_load):
+def test_a_node_accepts_all_randomly_chosen_limit_settings_unchanged(tmp_path, has_load):
     drawn = [small_limits(seed, ClusterSpec(), {}, has_load=has_load) for seed in range(20)]
     for limits in drawn:
         config = config_of(tmp_path, episode_settings(1, ClusterSpec()) | limits)
@@ -28,11 +28,11 @@ def test_a_node_accepts_every_randomly_drawn_limit_unchanged(tmp_path, has_load)
 
 @pytest.mark.parametrize("name", ["append_bytes", "window_bytes", "keep_bytes"])
 @pytest.mark.parametrize("value", [7, 512, 4_000_000])
-def test_a_users_setting_is_kept_and_no_drawn_limit_conflicts_with_it(tmp_path, name, value):
+def test_randomly_chosen_limits_do_not_override_or_conflict_with_a_users_setting(tmp_path, name, value):
     for seed in range(8):
         limits = small_limits(seed, ClusterSpec(), {name: value}, has_load=False)
         assert getattr(config_of(tmp_path, {name: value} | limits).raft_options, name) == value
 
 
-def test_window_bytes_stays_small_if_the_user_sets_a_small_append_bytes():
+def test_the_send_window_stays_small_if_the_user_configures_a_small_append_size():
     assert small_limits(1, ClusterSpec(), {"append_bytes": 100}, has_load=False)["window_bytes"] <= 1024

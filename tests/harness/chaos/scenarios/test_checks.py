@@ -26,7 +26,7 @@ def test_a_cas_mismatch_does_not_count_as_an_error_during_an_upgrade() -> None:
         ([], {"cluster": "new"}, ["the lost n2 is in the same cluster as n1"]),
     ],
 )
-def test_strays_reports_a_lost_node_that_got_into_the_recovered_cluster(
+def test_a_lost_node_that_reappears_in_the_recovered_cluster_is_reported(
     learners: list[str], lost: dict[str, Any], found: list[str]
 ) -> None:
     assert (

@@ -64,7 +64,7 @@ def test_a_sweep_whose_crashes_all_recovered_is_valid() -> None:
     assert {check.validity for check in checks([GOOD], 1)} == {Validity.VALID}
 
 
-def test_an_unreached_or_unstarted_crash_makes_the_sweep_undecided() -> None:
+def test_the_verdict_is_undecided_if_a_planned_crash_did_not_happen() -> None:
     missed = judged([GOOD, MISSED], 2)[REACHED]
     assert (missed.validity, missed.sentence) == (Validity.UNKNOWN, "fsync@2/follower/kill: no fsync")
     undone = judged([GOOD], 3)[REACHED]
@@ -111,7 +111,7 @@ def test_the_sweep_covers_every_crash_point_that_a_node_defines() -> None:
     assert {*chosen("all"), FSYNC} == set(NODES_OWN)
 
 
-def test_the_sweep_crashes_each_point_in_every_possible_role_and_crash_mode() -> None:
+def test_the_sweep_plans_a_crash_for_every_possible_combination_of_point_role_and_mode() -> None:
     crashes = agenda(POINTS, 0, ROLES, HOWS)
     assert len(set(crashes)) == len(crashes)
     ways = {(point, role, how) for point in POINTS for role in ROLES for how in HOWS}
@@ -119,7 +119,7 @@ def test_the_sweep_crashes_each_point_in_every_possible_role_and_crash_mode() ->
     assert missing == {way for way in ways if way[0].startswith("snapshot.") and way[1] == "leader"}
 
 
-def test_left_out_lists_the_crash_points_that_the_chosen_roles_cannot_reach() -> None:
+def test_crash_points_unreachable_in_the_chosen_roles_are_listed_as_left_out() -> None:
     assert left_out(POINTS, agenda(POINTS, 0, ROLES, HOWS)) == []
     without = left_out(POINTS, agenda(POINTS, 0, ("leader",), HOWS))
     assert without == [point for point in POINTS if point.startswith("snapshot.")] != []

@@ -100,7 +100,7 @@ def test_a_lost_write_makes_the_sweep_invalid_and_ends_it_early(tmp_path: Path) 
 
 
 @pytest.mark.slow
-def test_a_sweep_runs_the_final_checks_of_a_chaos_run(tmp_path: Path) -> None:
+def test_a_crash_sweep_runs_the_same_final_checks_as_a_chaos_run(tmp_path: Path) -> None:
     verdict, _ = swept(tmp_path / "run", agenda((), 1, BOTH, WAYS), FakeSystem(3, 0, ["grudge"]))
     assert violated(verdict) == {"gossip converges"}
 

@@ -35,7 +35,7 @@ ISOLATE = act("isolate", "isolate", "n1", links=(A, B))
         ([ISOLATE, act("heal", "heal")], ["cut: n1 ↛ n2, n1 ↛ n3"]),
     ],
 )
-def test_a_cut_has_the_name_of_the_last_command_that_made_it(acts: list[Act], sentences: list[str]) -> None:
+def test_a_cut_link_is_labelled_with_the_most_recent_command_that_cut_it(acts: list[Act], sentences: list[str]) -> None:
     assert Broken(frozenset({A, B}), names=typed_names(acts)).sentences() == sentences
 
 

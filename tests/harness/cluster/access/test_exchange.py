@@ -37,7 +37,7 @@ def test_a_non_json_reply_body_is_returned_as_raw_bytes() -> None:
 
 
 @pytest.mark.parametrize(("answer", "why"), [(HEAD % 4 + b"ab", "IncompleteRead"), (HEAD % 9 + b"x" * 9, "8 bytes")])
-def test_an_incomplete_reply_raises_unanswered(answer: bytes, why: str) -> None:
+def test_an_incomplete_reply_raises_the_unanswered_error(answer: bytes, why: str) -> None:
     with asked(bytes_max=8) as (node, reply):
         node.sendall(answer)
         node.shutdown(socket.SHUT_WR)
@@ -46,7 +46,7 @@ def test_an_incomplete_reply_raises_unanswered(answer: bytes, why: str) -> None:
     assert raised.value.sent
 
 
-def test_a_kept_connection_is_reused_for_another_path() -> None:
+def test_a_keep_alive_connection_is_reused_for_a_request_to_another_path() -> None:
     kept = KeptConnections()
     with asked(kept=kept) as (node, reply):
         node.sendall(HEAD % 1 + b"1")
@@ -60,7 +60,7 @@ def test_a_kept_connection_is_reused_for_another_path() -> None:
         assert node.recv(1) == b""
 
 
-def test_closing_the_pool_does_not_wait_for_a_reply_and_closes_its_connection_later() -> None:
+def test_a_connection_in_use_when_the_pool_closes_is_closed_after_its_reply_arrives() -> None:
     kept = KeptConnections()
     with asked(kept=kept) as (node, reply):
         kept.close()

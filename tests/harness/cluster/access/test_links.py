@@ -25,7 +25,7 @@ PAIRS = [(a, b) for a in NODES for b in NODES if a != b]
         ([], set()),
     ],
 )
-def test_between_returns_the_links_that_cross_partition_sides(groups: list[list[str]], expected: set[Link]) -> None:
+def test_a_partition_cuts_exactly_the_links_between_its_sides(groups: list[list[str]], expected: set[Link]) -> None:
     assert links.between(groups) == expected
 
 
@@ -38,7 +38,7 @@ def test_between_returns_the_links_that_cross_partition_sides(groups: list[list[
         ([], set()),
     ],
 )
-def test_around_returns_the_links_that_isolate_the_given_nodes(names: list[str], expected: set[Link]) -> None:
+def test_isolating_nodes_cuts_their_links_to_all_other_nodes(names: list[str], expected: set[Link]) -> None:
     assert links.around(names, NODES) == expected
 
 
@@ -52,7 +52,7 @@ def test_a_cut_is_configured_at_both_ends_and_link_shaping_at_the_sender() -> No
     }
 
 
-def test_fault_documents_are_made_only_for_existing_nodes() -> None:
+def test_link_fault_settings_are_generated_only_for_existing_nodes() -> None:
     assert links.documents(["n1"], [("n1", "n9"), ("n9", "n1")], {}) == {
         "n1": {"n9": {"send": {"cut": True}, "receive": {"cut": True}}}
     }
@@ -82,7 +82,7 @@ shapes = st.builds(
 
 @given(cuts=st.sets(st.sampled_from(PAIRS)), shaped=st.dictionaries(st.sampled_from(PAIRS), shapes))
 @pytest.mark.slow
-def test_fault_documents_parse_back_to_the_same_cuts_and_link_shaping(
+def test_link_fault_settings_parse_back_to_the_same_cuts_and_traffic_shaping(
     cuts: set[Link], shaped: dict[Link, Shape]
 ) -> None:
     whole = {link: shape for link, shape in shaped.items() if shape != Shape()}
@@ -90,7 +90,7 @@ def test_fault_documents_parse_back_to_the_same_cuts_and_link_shaping(
 
 
 @given(cuts=st.sets(st.sampled_from(PAIRS)), silent=st.sampled_from(NODES))
-def test_a_cut_is_recognised_from_the_document_of_only_one_end(cuts: set[Link], silent: str) -> None:
+def test_a_cut_link_is_recognised_even_if_only_one_end_reports_it(cuts: set[Link], silent: str) -> None:
     told = {node: document for node, document in links.documents(NODES, cuts, {}).items() if node != silent}
     assert links.understood(told).cuts == cuts
 

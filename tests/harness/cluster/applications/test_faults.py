@@ -28,9 +28,7 @@ def fault(kind, nodes=None, application="web", **more):
         (["lose-replies"], 0, 1, 0, [False]),
     ],
 )
-def test_combined_faults_determine_how_long_traffic_is_delayed_and_which_faults_fire(
-    kinds, waited_s, trips, wait_s, fired
-):
+def test_the_delay_on_a_link_is_computed_from_all_of_its_active_faults(kinds, waited_s, trips, wait_s, fired):
     faults = [fault(kind, delay_s=float(kind == "slow")) for kind in kinds]
     assert LinkFaults(faults).wait_s(waited_s, trips) == wait_s
     assert [each.has_fired for each in faults] == fired
@@ -49,7 +47,7 @@ def test_combined_faults_determine_how_long_traffic_is_delayed_and_which_faults_
         (fault("cut"), None, False, []),
     ],
 )
-def test_a_command_replaces_earlier_commands_on_its_links(old, nodes, is_replaced, remains):
+def test_a_new_fault_command_replaces_earlier_commands_on_the_same_links(old, nodes, is_replaced, remains):
     replaced, left = replaced_by(fault("slow", nodes), [old], MEMBERS)
     assert (replaced, [each.nodes for each in left]) == ([old] * is_replaced, remains)
 

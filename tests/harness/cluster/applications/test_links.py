@@ -113,7 +113,7 @@ async def until(condition):
         await asyncio.sleep(0.005)
 
 
-async def test_data_waits_until_the_cut_ends(bench):
+async def test_data_sent_during_a_link_cut_is_delivered_after_the_cut_ends(bench):
     reader, writer, at_node, from_node = await bench.connected()
     with bench.links.cut():
         writer.write(REQUEST)
@@ -125,7 +125,7 @@ async def test_data_waits_until_the_cut_ends(bench):
 
 
 @pytest.mark.parametrize("kind", ["cut", "slow"])
-async def test_a_close_is_held_back_until_the_fault_ends(bench, kind):
+async def test_closing_a_connection_reaches_the_application_only_after_the_fault_ends(bench, kind):
     reader, _, _, from_node = await bench.connected()
     bench.inject(kind, delay_s=10 * PATIENCE_S)
     from_node.write(REPLY)
@@ -135,7 +135,7 @@ async def test_a_close_is_held_back_until_the_fault_ends(bench, kind):
     assert await reader.read() == REPLY
 
 
-async def test_an_abandoned_request_arrives_after_the_cut(bench):
+async def test_a_request_sent_and_abandoned_during_a_link_cut_still_reaches_the_node_afterwards(bench):
     (cut,) = bench.inject("cut")
     _, writer = await bench.dial()
     writer.write(REQUEST)
@@ -147,7 +147,7 @@ async def test_an_abandoned_request_arrives_after_the_cut(bench):
     assert await at_node.read() == REQUEST
 
 
-async def test_an_application_that_has_finished_sending_gets_its_reply(bench):
+async def test_an_application_still_gets_the_reply_after_half_closing_its_connection(bench):
     reader, writer, at_node, from_node = await bench.connected()
     writer.write_eof()
     assert await at_node.read() == b""
@@ -156,7 +156,7 @@ async def test_an_application_that_has_finished_sending_gets_its_reply(bench):
     assert await reader.read() == REPLY
 
 
-async def test_after_a_lost_reply_the_connection_is_silent_and_then_reset(bench):
+async def test_a_connection_that_lost_a_reply_stays_silent_and_is_reset_when_the_faults_end(bench):
     reader, writer, at_node, from_node = await bench.connected()
     (loss,) = bench.inject("lose-replies")
     from_node.write(REPLY)
@@ -173,7 +173,7 @@ async def test_after_a_lost_reply_the_connection_is_silent_and_then_reset(bench)
         await reader.read(1)
 
 
-async def test_a_reset_hits_open_and_new_connections(bench):
+async def test_the_reset_fault_resets_both_existing_and_new_connections(bench):
     old, _, _, _ = await bench.connected()
     bench.inject("reset")
     new, writer = await bench.dial()
@@ -186,14 +186,14 @@ async def test_a_reset_hits_open_and_new_connections(bench):
     await bench.connected()
 
 
-async def test_a_fault_of_another_link_has_no_effect(bench):
+async def test_a_fault_on_one_link_does_not_affect_other_links(bench):
     faults = [Fault("1", "app-cut", "other"), Fault("2", "app-cut", "web", ("n2",))]
     bench.links.follow_faults(faults)
     await bench.connected()
     assert not any(fault.has_fired for fault in faults)
 
 
-async def test_the_proxy_port_refuses_connections_while_the_node_does_except_during_a_cut(bench):
+async def test_the_proxy_refuses_connections_while_the_node_is_down_unless_the_link_is_cut(bench):
     bench.server.close()
     bench.tell(is_running=False)
     assert not bench.listens()
@@ -255,7 +255,7 @@ async def test_a_plain_request_that_was_half_closed_during_a_cut_gets_its_reply(
 
 
 @pytest.mark.slow
-async def test_a_cut_makes_the_sender_wait_and_loses_nothing(bench, monkeypatch):
+async def test_a_link_cut_blocks_the_sender_without_losing_data(bench, monkeypatch):
     monkeypatch.setattr(side, "HELD_BYTES_MAX", 1000)
     reader, _, _, from_node = await bench.connected()
     stream = b"HTTP/1.1 200 OK\r\n\r\n" + os.urandom(1 << 20) * 48  # The kernel's buffers hold less.
@@ -267,7 +267,7 @@ async def test_a_cut_makes_the_sender_wait_and_loses_nothing(bench, monkeypatch)
     assert await reader.read() == stream
 
 
-async def test_a_reply_with_an_unknown_address_becomes_a_502_and_is_reported_once(bench, tmp_path):
+async def test_a_redirect_to_an_unknown_address_is_replaced_by_a_502_reply(bench, tmp_path):
     proxy = Proxy(RunDir(tmp_path))
     proxy.follow_nodes([Destination("n1", f"127.0.0.1:{bench.port}", is_running=True, is_member=True)])
     proxy.change(Change("web"))

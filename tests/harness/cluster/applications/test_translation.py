@@ -85,7 +85,7 @@ def test_a_body_without_a_length_passes_unchanged_until_the_stream_ends():
 
 
 @pytest.mark.parametrize("replies", [redirect("127.0.0.1:9"), members("127.0.0.1:9")])
-def test_a_reply_with_an_unknown_address_raises_untranslatable(replies):
+def test_translating_a_reply_with_an_unknown_address_raises_an_error(replies):
     with pytest.raises(Untranslatable, match=r"127\.0\.0\.1:9"):
         translated(GET, replies)
 
@@ -95,7 +95,7 @@ def test_a_reply_with_an_unknown_address_raises_untranslatable(replies):
     [b"SSH-2.0\r\n\r\n", b"x" * 101, b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\n\r\n{}"],
     ids=["no status", "an endless head", "JSON without a length"],
 )
-def test_a_reply_that_cannot_be_parsed_raises_not_http(replies, monkeypatch):
+def test_translating_a_reply_that_is_not_valid_http_raises_an_error(replies, monkeypatch):
     monkeypatch.setattr(framing, "HEAD_BYTES_MAX", 100)
     with pytest.raises(NotHttp):
         translated(GET, replies)
@@ -113,6 +113,6 @@ def test_a_reply_that_cannot_be_parsed_raises_not_http(replies, monkeypatch):
         ("/", b"HTTP/1.1 100 Continue\r\n\r\n" + reply({}), [True, False]),
     ],
 )
-def test_replies_that_only_precede_a_writes_result_are_marked_preliminary(target, replies, are_preliminary):
+def test_redirects_health_checks_and_100_continue_replies_are_marked_as_preliminary(target, replies, are_preliminary):
     parts = parts_of(f"POST {target} HTTP/1.1\r\n\r\n".encode(), replies)
     assert [part.is_preliminary for part in parts] == are_preliminary

@@ -35,7 +35,7 @@ def test_the_users_settings_replace_the_testbeds_defaults(tmp_path, command, lef
     assert added_flags("dkv serve", tmp_path) - added_flags(command, tmp_path) == left_out
 
 
-def test_up_names_the_settings_that_it_overrides():
+def test_the_up_command_warns_about_user_settings_that_it_overrides():
     roster = production("dkv serve --token-file mine --state-bytes-max 2GiB --log-level debug")
     warnings = startup.passed_over(startup.PreparedCluster(roster, False, None), 0, None)
     assert warnings == ["WARNING: the testbed overrides these settings of --node-command: --token-file"]

@@ -102,7 +102,7 @@ def test_clusters_with_overlapping_port_blocks_never_share_a_nodes_ports(offset:
         assert beside.offset == offset + 2
 
 
-def test_an_existing_cluster_gets_its_ports_back_or_an_error_naming_the_taken_port(offset: int) -> None:
+def test_an_existing_cluster_gets_its_previous_ports_unless_one_is_taken(offset: int) -> None:
     nodes = [ports.ports_of(number, offset) for number in (1, 2)]
     with closing(ports.keep(nodes, offset)), pytest.raises(ports.Taken):
         ports.keep(nodes[1:], offset)

@@ -31,7 +31,7 @@ def test_a_roster_survives_encoding_and_decoding(of: roster.Roster) -> None:
     assert roster.decode(roster.encode(of)) == of
 
 
-def test_a_roster_from_before_gossip_is_refused_with_advice_to_clean() -> None:
+def test_a_cluster_file_from_a_version_without_gossip_is_refused_with_advice_to_run_clean() -> None:
     node = {"name": "n1", "rest": "127.0.0.1:30001", "raft": "127.0.0.1:50001"}
     old = {"format": 1, "command": ["dkv"], "nodes": [node], "next_number": 2, "offset": 0, "founded": True}
     with pytest.raises(Refused, match=r"started by an older version.* `dkv-harness clean` deletes it"):

@@ -79,7 +79,7 @@ def test_a_recreated_directory_keeps_its_gitignore(tmp_path: Path) -> None:
     assert run_dir.gitignore.exists()
 
 
-def test_a_refused_start_creates_no_directory(tmp_path: Path) -> None:
+def test_a_refused_cluster_start_leaves_no_run_directory(tmp_path: Path) -> None:
     run_dir = RunDir(tmp_path / "run")
     with pytest.raises(Refused), run_dir.ignored_by_git_if_new():
         raise Refused("no ports")
@@ -126,7 +126,7 @@ def test_a_gossip_key_is_random_and_readable_only_by_its_owner(run_dir: RunDir) 
     assert not run_dir.path.exists()
 
 
-def test_is_empty_checks_a_nodes_data_and_was_ready_checks_its_output(run_dir: RunDir) -> None:
+def test_the_run_directory_shows_whether_a_node_has_data_and_whether_it_was_ever_ready(run_dir: RunDir) -> None:
     assert run_dir.is_empty("n1")
     assert not run_dir.was_ready("n1")
     run_dir.data("n1").mkdir(parents=True)

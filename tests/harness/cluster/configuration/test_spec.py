@@ -22,7 +22,7 @@ def test_every_command_that_starts_nodes_has_all_node_options(command):
     assert {*SWITCHES} <= {option.name for option in verbs.commands[command].params}
 
 
-def test_the_fixture_still_accepts_all_released_keywords():
+def test_the_pytest_fixture_still_accepts_all_keyword_arguments_of_earlier_releases():
     released = "system node_command port_offset groups replicas zones tls tokens fuse writeback_s"
     assert {*released.split()} <= KEYWORDS
 

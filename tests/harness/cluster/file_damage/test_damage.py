@@ -43,7 +43,7 @@ def test_damage_hits_recent_files_most_often_and_every_file_sometimes() -> None:
     assert [name for name, _ in hits.most_common()] == ["log", "old", "zeros", "empty"]
 
 
-def test_damage_is_aimed_at_data_and_not_at_preallocated_zeros() -> None:
+def test_injected_damage_hits_real_data_rather_than_preallocated_zeros() -> None:
     assert all(damage.offset in DATA for damage in drawn(Aim(DamageKind.FLIP_BIT, "log")))
     assert {damage.offset for damage in drawn(Aim(DamageKind.CUT_FILE, "log"))} - {*DATA} == {0}
     blocks = drawn(Aim(DamageKind.ZERO_BLOCK, "log"))
@@ -51,7 +51,7 @@ def test_damage_is_aimed_at_data_and_not_at_preallocated_zeros() -> None:
     assert {any(damage.data) for damage in blocks} == {False, True}
 
 
-def test_a_given_offset_is_used_and_selects_a_file_that_contains_it() -> None:
+def test_damage_at_a_given_offset_is_applied_to_a_file_large_enough_for_that_offset() -> None:
     found = {(damage.file.name, damage.kind, damage.offset) for damage in drawn(Aim(offset=BLOCK_BYTES + 7))}
     assert found == {
         ("log", DamageKind.FLIP_BIT, BLOCK_BYTES + 7),
@@ -71,7 +71,7 @@ def test_a_given_offset_is_used_and_selects_a_file_that_contains_it() -> None:
         (FILES, Aim(DamageKind.LOSE_FILE, offset=1), "affects the whole file"),
     ],
 )
-def test_damage_that_no_file_allows_is_refused(files: list[DataFile], aim: Aim, why: str) -> None:
+def test_injecting_damage_is_refused_if_no_file_is_suitable(files: list[DataFile], aim: Aim, why: str) -> None:
     with pytest.raises(Refused, match=why):
         choose(files, aim, random.Random(0))
 
@@ -85,7 +85,9 @@ def laid_out(directory: Path) -> Path:
 
 @pytest.mark.parametrize("kind", DamageKind)
 @pytest.mark.slow
-def test_corrupt_changes_exactly_one_file_and_exactly_as_it_reports(tmp_path: Path, kind: DamageKind) -> None:
+def test_the_corrupt_command_makes_exactly_the_reported_change_to_a_single_file(
+    tmp_path: Path, kind: DamageKind
+) -> None:
     for seed in range(40):
         damage = data_files.corrupt(laid_out(tmp_path), Aim(kind), random.Random(seed), data_files.SET_ASIDE)
         now = {name: (tmp_path / name).read_bytes() for name in CONTENTS if (tmp_path / name).exists()}
@@ -126,7 +128,7 @@ def test_a_file_scan_finds_the_data_extents_and_follows_no_symlink(tmp_path: Pat
         ("ready corrupted damaged ready damaged", True, 1),
     ],
 )
-def test_the_damage_log_flags_damage_reports_without_an_injected_cause(
+def test_damage_reported_by_a_node_is_flagged_if_no_corruption_was_injected_before(
     events: str, is_pending: bool, uncaused: int
 ) -> None:
     lines = ["no JSON", "[]", *(json.dumps({"event": event, "what": "a bad block"}) for event in events.split())]

@@ -70,7 +70,7 @@ def nodes(tmp_path: Path) -> Iterator[list[ScriptedNode]]:
 
 @pytest.mark.asyncio
 @pytest.mark.slow
-async def test_a_flood_stays_at_a_busy_node_and_leaves_a_broken_or_silent_one(
+async def test_a_request_flood_switches_nodes_after_a_missing_answer_but_not_after_a_busy_reply(
     nodes: list[ScriptedNode], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(flood_load, "ANSWER_S", 1.0)
@@ -124,7 +124,7 @@ def test_a_flood_is_listed_among_the_active_faults(nodes: list[ScriptedNode], tm
     assert faults_in(run_dir, [], {}).sentences() == []
 
 
-def test_a_burst_begins_when_all_senders_have_their_answers(tmp_path: Path) -> None:
+def test_the_next_burst_of_requests_starts_only_when_the_previous_burst_is_fully_answered(tmp_path: Path) -> None:
     load = FloodLoad(Job("bursts", 3, str(tmp_path), "127.0.0.1:1", ""))
     sent = []
     load._send = lambda *request: sent.append(request)
@@ -150,7 +150,7 @@ def flood_in_each_way(cluster: Cluster) -> None:
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-async def test_each_flood_kind_works_with_tls_and_tokens_and_an_unserved_flood_is_an_error(tmp_path: Path) -> None:
+async def test_every_kind_of_request_flood_works_with_tls_and_tokens(tmp_path: Path) -> None:
     system = DkvSystem(RunDir(tmp_path), ClusterSpec(nodes=1, tls=True, tokens=True))
     cluster = Cluster(system.run_dir, random.Random(), lambda _: None)
     await system.start()

@@ -30,7 +30,7 @@ def started(command: str | None) -> str:
 
 
 @pytest.mark.slow
-def test_unpacked_wheels_run_as_builds_and_equal_versions_get_distinct_names(tmp_path: Path) -> None:
+def test_unpacked_wheels_of_the_same_version_get_distinct_build_names(tmp_path: Path) -> None:
     folders = [unpacked(tmp_path / name, "__version__ = '0.0.7'") for name in ("a folder", "b", "c")]
     found = builds(folders)
     assert [build.name for build in found] == ["dkv-0.0.7", "dkv-0.0.7-2", "dkv-0.0.7-3"]

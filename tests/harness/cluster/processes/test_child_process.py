@@ -46,7 +46,7 @@ def importable(monkeypatch):
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("on_loop", [False, True])
-async def test_a_child_gets_a_job_larger_than_the_pipe_buffer_and_exchanges_messages(on_loop):
+async def test_a_child_process_receives_a_job_larger_than_the_pipe_buffer(on_loop):
     async def receive(kind):
         return await child.receive_async(kind) if on_loop else child.receive(kind)
 
@@ -79,7 +79,7 @@ def test_the_parent_gets_an_explanatory_error_if_the_child_sends_no_first_messag
     assert child.exit_code is not None
 
 
-def test_a_child_can_clean_up_after_its_parent_is_killed_and_then_exits(tmp_path):
+def test_a_child_process_cleans_up_and_exits_when_its_parent_is_killed(tmp_path):
     script = f"""
 from {__name__} import *
 child = ChildProcess("the child", work, Job("tidy", {str(tmp_path / "note")!r}), grace_s=2, is_quiet=True)

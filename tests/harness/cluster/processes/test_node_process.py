@@ -83,7 +83,7 @@ async def test_a_process_that_outlasts_the_grace_period_is_killed(tmp_path, monk
 
 
 @pytest.mark.parametrize("victim", ["wrapper", "node"])
-async def test_a_wrapper_and_its_node_end_together(tmp_path, victim):
+async def test_killing_either_the_wrapper_script_or_the_node_ends_both(tmp_path, victim):
     async with started(tmp_path, f"sh -c '{NODE}'; exit $?") as child:
         await until_node_is_found(child)
         node = psutil.Process(child.pid)
@@ -93,7 +93,7 @@ async def test_a_wrapper_and_its_node_end_together(tmp_path, victim):
     assert child.exit_code == -signal.SIGKILL
 
 
-async def test_sigcont_also_reaches_processes_paused_before_the_nodes_pid_was_known(tmp_path, monkeypatch):
+async def test_resuming_a_node_also_resumes_the_other_processes_paused_with_it(tmp_path, monkeypatch):
     monkeypatch.setattr(node_process, "LEFTOVER_GRACE_S", 0)
     async with started(tmp_path, "sleep 300 & exec sleep 300") as child:
         await until(psutil.Process(child.pid).children)

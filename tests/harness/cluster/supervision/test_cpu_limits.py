@@ -36,7 +36,7 @@ async def wait_until(condition):
 
 @pytest.mark.asyncio
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells of a second SIGSTOP")
-async def test_a_process_resumes_after_its_last_hold_and_a_foreign_sigstop_counts_as_a_pause(tmp_path):
+async def test_a_throttled_process_resumes_only_when_all_cpu_limits_have_released_it(tmp_path):
     child = Child("n1", tmp_path / "log", tmp_path / "out", str(tmp_path), {})
     child.start(["sleep", "60"], lambda _: None)
     try:
@@ -55,5 +55,5 @@ async def test_a_process_resumes_after_its_last_hold_and_a_foreign_sigstop_count
 
 
 @pytest.mark.parametrize(("left_s", "steady_s"), [(0.01, 0.01), (0, 0), (-0.01, 0.05)])
-def test_the_next_cpu_check_is_due_when_the_budget_could_cross_zero(left_s, steady_s):
+def test_the_next_cpu_check_is_scheduled_for_when_the_budget_runs_out_or_recovers(left_s, steady_s):
     assert Budget(0, 0, left_s).steady_s(0.2) == pytest.approx(steady_s)

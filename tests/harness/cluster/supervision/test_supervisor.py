@@ -37,7 +37,7 @@ def told_of(of: roster.Roster, name: str, home: Home) -> list[str]:
         (True, "n3", ["127.0.0.1:11001", "127.0.0.1:11002"]),
     ],
 )
-def test_only_the_first_node_of_an_unfounded_cluster_starts_without_join_targets(
+def test_only_the_first_node_of_a_new_cluster_starts_without_addresses_to_join(
     founded: bool, name: str, expected: list[str]
 ) -> None:
     assert told_of(replace(THREE, founded=founded), name, NEW) == expected

@@ -45,13 +45,13 @@ def has(interface: Interface, definition: Definition) -> bool:
 
 
 @pytest.mark.parametrize("definition", DEFINITIONS, ids=lambda definition: definition.name)
-def test_every_verb_is_offered_in_every_interface_unless_it_states_why_not(definition: Definition) -> None:
+def test_every_command_is_available_in_every_interface_unless_a_reason_is_given(definition: Definition) -> None:
     lacking = {interface for interface in Interface if not has(interface, definition)}
     assert lacking == {interface for interface, reason in definition.absent.items() if reason}
 
 
 @pytest.mark.parametrize("definition", DEFINITIONS, ids=lambda definition: definition.name)
-def test_the_manual_has_a_row_for_each_verb(definition: Definition) -> None:
+def test_the_reference_manual_has_a_table_row_for_each_command(definition: Definition) -> None:
     manual = (ROOT / "harness/docs/testbed-reference.md").read_text()
     rows = [row for row in manual.splitlines() if row.startswith("|")]
     (row,) = [row for row in rows if re.search(rf"`{definition.name}[ `]", row.split("|")[1])]
@@ -88,7 +88,7 @@ def test_a_new_simple_fault_automatically_becomes_a_chaos_fault_kind() -> None:
     ("name", "parameters"),
     [("slow-link", {"shape": {"delay_s": 0.1}}), ("slow-disk", {"fsync_delay_s": 0.2}), ("slow-cpu", {"share": 0.1})],
 )
-def test_the_slow_fault_kinds_draw_the_same_parameters_as_when_released(
+def test_the_slowdown_faults_get_the_same_random_parameters_as_in_the_released_version(
     name: str, parameters: dict[str, object]
 ) -> None:
     draft = catalog.KINDS[name].draw(random.Random(1), ClusterShape(3))
@@ -102,7 +102,7 @@ def test_older_command_names_remain_aliases_of_the_new_names() -> None:
         assert BY_NAME[name].verb == alias
 
 
-def test_the_expected_commands_report_a_new_leader_or_are_clickable() -> None:
+def test_commands_are_correctly_marked_as_changing_the_leader_or_as_clickable() -> None:
     commands = offered(Interface.COMMAND)
     deposing = {"kill", "pause", "isolate", "partition", "cut", "stop", "restart", "roll", "leave", "remove"}
     assert {each.verb for each in commands if each.deposes} == deposing

@@ -80,7 +80,7 @@ def test_an_invalid_share_is_a_usage_error(text: str) -> None:
 
 
 @pytest.mark.slow
-def test_slow_disks_and_throttling_last_until_heal_or_a_signal(harness: Harness) -> None:
+def test_slow_disk_and_cpu_throttling_faults_last_until_healed_or_the_node_is_signalled(harness: Harness) -> None:
     harness.up("3")
     cluster = Cluster(RunDir(harness.directory), random.Random(1), lambda _: None)
     nodes = {member.name: psutil.Process(member.pid) for member in cluster.survey().members}
@@ -119,7 +119,7 @@ def test_slow_disks_and_throttling_last_until_heal_or_a_signal(harness: Harness)
 
 
 @pytest.mark.slow
-def test_delays_outlast_restarts_of_either_end(harness: Harness) -> None:
+def test_a_link_delay_persists_when_either_node_of_the_link_restarts(harness: Harness) -> None:
     harness.up("3")
     harness.run("slow-link", "n1", "n3", "20ms")
     harness.run("slow-link", "n2", "n3", "1ms")  # A short delay is set at the other end.
@@ -143,7 +143,7 @@ def test_a_node_gets_the_link_changes_made_while_it_was_down(harness: Harness) -
 @pytest.mark.parametrize(
     "commands", ["kill n2; heal; start n2", "kill all; heal; start all", "down; up -d; restart n2"]
 )
-def test_ended_link_faults_do_not_return(harness: Harness, commands: str) -> None:
+def test_a_link_fault_that_has_ended_is_not_applied_again(harness: Harness, commands: str) -> None:
     harness.up("2")
     for command in ("slow-link n2 20ms", *commands.split(";")):
         assert harness.run(*command.split()).code == 0
@@ -151,7 +151,7 @@ def test_ended_link_faults_do_not_return(harness: Harness, commands: str) -> Non
 
 
 @pytest.mark.slow
-def test_the_roles_of_one_command_get_distinct_nodes(harness: Harness) -> None:
+def test_several_role_selectors_in_one_command_resolve_to_distinct_nodes(harness: Harness) -> None:
     harness.up("5")
     sides = harness.run("-o", "json", "partition", "minority/majority").last["done"][0].split(" | ")
     assert [len(side.split(",")) for side in sides] == [2, 3]
@@ -174,7 +174,7 @@ def test_role_selectors_work_while_some_nodes_are_dead_or_paused(harness: Harnes
 
 
 @pytest.mark.slow
-def test_simultaneous_commands_lose_no_fault(harness: Harness) -> None:
+def test_all_faults_from_concurrent_commands_take_effect(harness: Harness) -> None:
     def one_way(link: tuple[str, str]) -> None:
         partitions.cut(Cluster(RunDir(harness.directory), random.Random(1), lambda _: None), *link)
 

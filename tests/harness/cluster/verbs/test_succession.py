@@ -59,14 +59,14 @@ def test_a_command_reports_the_new_leader_and_the_time_without_one(
         (Survey((GONE, member(2, "member"), member(3, "member"))), False),
     ],
 )
-def test_a_successor_is_awaited_only_while_a_majority_can_elect_one(survey: Survey, is_awaited: bool) -> None:
+def test_a_command_waits_for_a_new_leader_only_while_a_majority_can_elect_one(survey: Survey, is_awaited: bool) -> None:
     assert followed(BEFORE, survey).is_pending is is_awaited
 
 
 @pytest.mark.parametrize(
     ("ending", "survey", "is_awaited"), [("n1", BEFORE, True), ("n1", AFTER, False), ("n2", BEFORE, False)]
 )
-def test_a_successor_is_awaited_while_a_stopping_node_still_leads(
+def test_a_command_waits_for_a_new_leader_while_the_stopping_node_is_still_leader(
     ending: str, survey: Survey, is_awaited: bool
 ) -> None:
     succession = followed(BEFORE, survey)

@@ -162,7 +162,7 @@ def test_after_a_power_loss_each_file_has_its_last_flushed_contents(folder: Fold
     assert not any(folder.removed.iterdir())
 
 
-def test_a_rename_that_fails_keeps_its_target(folder: Folder) -> None:
+def test_a_failed_rename_leaves_the_destination_unchanged(folder: Folder) -> None:
     folder.do("mkdir /a, mkdir /a/b")
     with pytest.raises(OSError, match="Invalid argument"):
         folder.do("rename /a /a/b")
@@ -207,7 +207,7 @@ def test_a_power_loss_reports_the_files_that_lost_changes(folder: Folder) -> Non
     assert folder.disk.cut_power().files[-2:] == ["\\udcff7 (1 write, 1 creation)", "2 more"]
 
 
-def test_a_torn_write_keeps_whole_sectors(folder: Folder) -> None:
+def test_a_write_interrupted_by_a_power_loss_is_cut_at_a_sector_boundary(folder: Folder) -> None:
     folder.write("/old", b"x" * 1000, 3)
     assert folder.disk.cut_power(random.Random(0)).torn == 1
     assert folder.tree() == {"/old": b"old" + b"x" * 509}
@@ -241,7 +241,7 @@ def test_each_disk_fault_fails_the_expected_operations_with_its_errno(
 @pytest.mark.parametrize(
     ("end", "is_flushed"), [(Disk.cut_power, False), (lambda disk: disk.set_faults(Faults()), True)]
 )
-def test_a_slow_flush_makes_data_durable_only_if_it_returns(
+def test_a_slow_flush_makes_data_durable_only_if_the_flush_completes_successfully(
     folder: Folder, end: Callable[[Disk], None], is_flushed: bool
 ) -> None:
     folder.write("/old")

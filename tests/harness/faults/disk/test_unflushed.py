@@ -44,7 +44,9 @@ CHANGES = {
         ("create a/x, move a b, create b/y", Y, ""),
     ],
 )
-def test_a_flush_makes_only_the_related_name_changes_durable(done: str, flushed: int, lost: str) -> None:
+def test_a_flush_makes_only_the_directory_changes_related_to_the_flushed_file_durable(
+    done: str, flushed: int, lost: str
+) -> None:
     log = Unflushed()
     for name in done.split(", "):
         log.named(CHANGES[name])

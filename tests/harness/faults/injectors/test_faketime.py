@@ -144,7 +144,7 @@ class Deaf(Idle):
 @needs_the_library
 @pytest.mark.slow
 @pytest.mark.asyncio
-async def test_a_clock_fault_does_not_fire_if_the_program_never_reads_the_clock(tmp_path: Path) -> None:
+async def test_a_clock_fault_counts_as_not_fired_if_the_program_never_reads_the_clock(tmp_path: Path) -> None:
     assert await under_fault(Deaf, tmp_path, "clock-rate", {"rate": 2.0}) == (False, [])
 
 

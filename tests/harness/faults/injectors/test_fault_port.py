@@ -54,7 +54,7 @@ async def test_clock_disk_crash_point_and_link_faults_reach_the_nodes_fault_port
 
 
 @pytest.mark.asyncio
-async def test_a_fault_that_may_kill_a_node_is_recorded_even_if_the_request_fails(fakes, system):
+async def test_a_potentially_fatal_fault_is_recorded_even_if_the_request_to_inject_it_fails(fakes, system):
     await system.ports.points("n1", {"fsync": 1})
     await system.ports.points("n1", {})
     await system.set_disk("n2", {"io_error": True})
@@ -107,7 +107,7 @@ async def test_a_node_that_is_down_is_skipped_and_gets_its_link_faults_later(fak
 
 
 @pytest.mark.asyncio
-async def test_a_heal_waits_for_a_cut_that_was_cancelled(ports, system):
+async def test_healing_waits_for_a_cancelled_link_cut_that_is_still_being_applied(ports, system):
     links, has_begun, may_go_on = Links(system.network), threading.Event(), threading.Event()
 
     def held(name, call):
@@ -128,7 +128,7 @@ async def test_a_heal_waits_for_a_cut_that_was_cancelled(ports, system):
 
 
 @pytest.mark.asyncio
-async def test_stopping_any_system_ends_the_thread_that_changes_links(tmp_path, ports):
+async def test_stopping_a_system_ends_the_background_thread_for_link_faults(tmp_path, ports):
     system = Supervised(RunDir(tmp_path), ClusterSpec(nodes=3), sign=lambda line: False)
     system.operator.links = ports
     before = set(threading.enumerate())
@@ -138,7 +138,7 @@ async def test_stopping_any_system_ends_the_thread_that_changes_links(tmp_path, 
     assert not thread.is_alive()
 
 
-def test_a_split_network_reapplies_link_shaping_unless_only_cuts_change(ports):
+def test_link_delays_are_not_reapplied_when_only_the_set_of_cut_links_changes(ports):
     told, to_clients = [], {("n1", CLIENTS): Shape(loss=0.5)}
     network = SplitNetwork(ports, told.append)
     for cuts, count in [(frozenset(), 1), (CUT, 1), (CUT, 2)]:

@@ -56,7 +56,7 @@ if relay.obstacle() is None:
 @pytest.mark.slow
 @pytest.mark.asyncio
 @pytest.mark.root
-async def test_kernel_cuts_break_real_connections_or_else_the_transport_hook_is_tested(
+async def test_link_cuts_break_connections_in_the_kernel_or_fall_back_to_the_nodes_fault_ports(
     capsys: pytest.CaptureFixture[str], fakes: dict[str, FakeFaultPort], ports: FaultPorts
 ) -> None:
     reason = network_kernel.obstacle()
@@ -97,5 +97,7 @@ def test_a_program_on_the_users_path_is_found(tmp_path: Path, monkeypatch: pytes
         ),
     ],
 )
-def test_cut_script_generates_the_expected_firewall_rules(pairs: list[network_kernel.Pair], expected: str) -> None:
+def test_link_cuts_are_translated_into_the_expected_firewall_rules(
+    pairs: list[network_kernel.Pair], expected: str
+) -> None:
     assert network_kernel.cut_script(pairs) == expected

@@ -28,7 +28,7 @@ def arrivals(shape: Shape) -> list[list[float]]:
         (Shape(rate_bytes_s=100_000), 200, 0.01, 1.01, True),  # what a second takes, and what waits for a second more
     ],
 )
-def test_a_shaped_line_gives_packets_the_expected_count_delay_and_order(
+def test_simulated_network_conditions_give_the_expected_packet_count_delay_and_order(
     shape: Shape, count: float, delay_s_min: float, delay_s_max: float, is_in_order: bool
 ) -> None:
     each = arrivals(shape)

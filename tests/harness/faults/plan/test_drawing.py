@@ -48,7 +48,7 @@ def test_fault_durations_follow_the_interval_and_duration_options(
     assert {fault.duration_s for fault in plan.faults[:-1]} == durations_s
 
 
-def test_some_faults_of_another_systems_leader_wait_for_a_failover() -> None:
+def test_a_plan_for_another_system_extends_some_leader_faults_until_a_failover() -> None:
     load = {"seed": 1, "duration_s": 120, "nodes": 3, "workload": "write", "clients": 1, "rate": 1}
     ours, theirs = (draw(kinds=["isolate-leader"], system=system, **load)[0] for system in ("dkv", "etcd"))
     assert ours.faults == tuple(msgspec.structs.replace(fault, parameters={}) for fault in theirs.faults)
@@ -68,7 +68,7 @@ def lost_at(faults: tuple[Fault, ...], cluster: ClusterShape, time_s: float) -> 
 @pytest.mark.slow
 @given(st.integers(0, 10**9), st.integers(1, 7), st.sampled_from([4.0, 20.0, 60.0]))
 @settings(max_examples=60, deadline=None, derandomize=True)
-def test_a_plan_takes_away_the_majority_only_for_short_outages(seed: int, nodes: int, duration_s: float) -> None:
+def test_a_plan_makes_the_majority_unavailable_only_for_short_periods(seed: int, nodes: int, duration_s: float) -> None:
     plan, _ = drawn(seed, nodes, duration_s)
     cluster = ClusterShape(nodes)
     for moment in [fault.start_s for fault in plan.faults]:  # what is lost changes upwards only when a fault begins
@@ -176,7 +176,7 @@ def test_different_seeds_mostly_draw_different_fault_mixes() -> None:
 @given(st.integers(0, 10**9))
 @settings(max_examples=30, deadline=None, derandomize=True)
 @pytest.mark.slow
-def test_the_fault_mix_of_a_one_minute_plan_includes_every_default_family(seed: int) -> None:
+def test_a_one_minute_plan_includes_every_default_fault_family(seed: int) -> None:
     epochs = drawn(seed, duration_s=60.0)[0].mix["faults"]["epochs"]
     families = {KINDS[kind].family for epoch in epochs for kind in epoch}
     assert families == set(Family) - {Family.SHARDS, Family.CLIENTS, Family.RESETS, Family.SLOW}
@@ -192,7 +192,7 @@ def test_a_plan_can_be_drawn_from_a_single_fault_family(family: Family) -> None:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_a_plan_leaves_repair_time_between_damage_and_further_damage_or_member_changes(seed: int) -> None:
+def test_a_plan_leaves_time_for_repair_after_each_file_corruption(seed: int) -> None:
     faults = drawn(seed, duration_s=60.0, words="corruption,members")[0].faults
     pairs = [(a, b) for a, b in itertools.combinations(faults, 2) if KINDS[a.kind].excludes(KINDS[b.kind])]
     assert pairs
@@ -213,7 +213,7 @@ def test_a_fault_is_postponed_until_the_cluster_has_recovered_from_the_previous_
         assert next_one.start_s >= one.end_s + drawing.RECOVER_S - 0.001
 
 
-def test_checkpoint_entries_scale_with_high_rates_to_keep_the_checkpoint_count() -> None:
+def test_the_checkpoint_interval_in_entries_grows_in_proportion_to_a_high_request_rate() -> None:
     def entries(rate: float) -> int:
         plan, _ = draw(seed=1, duration_s=20.0, nodes=5, kinds=(), workload="register", clients=10, rate=rate)
         return plan.settings["checkpoint_entries"]
@@ -231,7 +231,7 @@ def test_checkpoint_entries_scale_with_high_rates_to_keep_the_checkpoint_count()
         ("register", 60.0, "all", False),
     ],
 )
-def test_a_plan_with_watchers_isolates_a_follower_for_longer_than_their_lag_limit(
+def test_a_watch_workload_plan_isolates_a_follower_for_longer_than_the_allowed_watcher_lag(
     workload: str, duration_s: float, words: str, strands: bool
 ) -> None:
     kinds = possible(chosen([words]), ALL, 3)
@@ -240,7 +240,7 @@ def test_a_plan_with_watchers_isolates_a_follower_for_longer_than_their_lag_limi
     assert len(lost_at(plan.faults, ClusterShape(3), 10.0)) <= 1
 
 
-def test_the_rough_callers_option_marks_every_fourth_client_and_changes_nothing_else() -> None:
+def test_the_option_for_misbehaving_clients_applies_to_every_fourth_client() -> None:
     load = {"seed": 1, "duration_s": 20, "nodes": 3, "kinds": ["kill"], "workload": "write", "clients": 10, "rate": 5}
     without, rough = (from_json(to_json(draw(**load, rough_callers=each)[0])) for each in (False, True))
     assert [[*filter(plan.is_rough, range(10))] for plan in (without, rough)] == [[], [0, 4, 8]]

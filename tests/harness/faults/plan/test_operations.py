@@ -20,9 +20,7 @@ def drawn(workload: str, clients: int, rate: float, duration_s: float, seed: int
 @pytest.mark.slow
 @pytest.mark.parametrize("workload", list(WORKLOADS))
 @pytest.mark.parametrize("clients", [1, 7, 25])
-def test_operations_have_the_requested_rate_and_bounded_operations_and_clients_per_key(
-    workload: str, clients: int
-) -> None:
+def test_operations_follow_the_requested_rate_and_stay_within_the_per_key_limits(workload: str, clients: int) -> None:
     operations = drawn(workload, clients, 1000.0, 20.0)
     assert len(operations) == 20_000
     assert [operation.time_s for operation in operations] == sorted(operation.time_s for operation in operations)
@@ -49,7 +47,7 @@ def test_every_operation_type_of_a_workload_is_drawn() -> None:
         )
 
 
-def test_keys_of_lists_each_key_once_in_order_of_first_use() -> None:
+def test_the_keys_of_a_workload_are_listed_once_each_in_order_of_first_use() -> None:
     operations = drawn("register", 3, 100.0, 10.0)
     keys = workloads.keys_of(operations)
     assert keys[0] == operations[0].key

@@ -17,7 +17,7 @@ PAIR: Pair = draw(
 )
 
 
-def test_with_faults_keeps_the_chosen_faults_and_their_numbers() -> None:
+def test_reducing_a_plan_to_chosen_faults_keeps_their_original_numbers() -> None:
     numbers = [fault.number for fault in PAIR[0].faults][1::2]
     plan, operations = with_faults(PAIR, numbers)
     assert [fault.number for fault in plan.faults] == numbers
@@ -25,7 +25,7 @@ def test_with_faults_keeps_the_chosen_faults_and_their_numbers() -> None:
     assert operations == PAIR[1]
 
 
-def test_until_drops_the_faults_and_operations_after_the_new_end() -> None:
+def test_shortening_a_plan_drops_the_faults_and_operations_after_the_new_end() -> None:
     plan, operations = until(PAIR, 10.0)
     assert plan.duration_s == 10.0
     assert all(fault.end_s <= 10.0 for fault in plan.faults)
@@ -33,14 +33,14 @@ def test_until_drops_the_faults_and_operations_after_the_new_end() -> None:
     assert plan.operations == described(operations)
 
 
-def test_with_durations_changes_only_the_given_faults() -> None:
+def test_changing_the_duration_of_one_fault_leaves_the_other_faults_unchanged() -> None:
     first = PAIR[0].faults[0]
     plan, _ = with_durations(PAIR, {first.number: 0.25})
     assert plan.faults[0].duration_s == 0.25
     assert plan.faults[1:] == PAIR[0].faults[1:]
 
 
-def test_with_clients_keeps_only_the_given_clients_and_scales_the_rate() -> None:
+def test_reducing_a_plan_to_chosen_clients_scales_down_the_request_rate() -> None:
     plan, operations = with_clients(PAIR, [0, 2])
     assert clients_of(operations) == [0, 2]
     assert (plan.clients, plan.rate) == (2, 10.0)

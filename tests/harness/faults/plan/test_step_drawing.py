@@ -21,7 +21,7 @@ def test_a_seed_gives_the_same_steps_whatever_the_duration():
     assert short == draw_episodes(1, ALL, 20).steps[: len(short)] != draw_episodes(2, ALL, 10).steps
 
 
-def test_a_long_plan_has_every_interruption_and_every_fault():
+def test_a_long_plan_covers_every_node_fault_and_every_way_to_interrupt_an_activity():
     steps = steps_with("all")
     assert {(step.activity, step.obstacle) for step in steps if step.obstacle} == set(interruptions(ALL))
     assert {step.activity for step in steps} == {None, *Activity}
@@ -31,7 +31,7 @@ def test_a_long_plan_has_every_interruption_and_every_fault():
     assert set(KINDS) >= step_drawing.KINDS_USED
 
 
-def test_an_episode_adds_and_removes_one_node_at_most():
+def test_each_episode_adds_at_most_one_node_and_removes_at_most_one():
     for _, steps in groupby(steps_with("all"), lambda step: step.episode):
         activities = [step.activity for step in steps]
         assert sum(map(ADDING.__contains__, activities)) <= 1
@@ -46,11 +46,11 @@ def test_steps_use_only_the_allowed_fault_kinds():
 
 
 @pytest.mark.parametrize(("kind", "keeps_leader"), [("isolate-leader", False), ("isolate-follower", True)])
-def test_a_single_isolation_kind_targets_only_its_own_role(kind, keeps_leader):
+def test_isolating_the_leader_and_isolating_a_follower_each_target_only_that_role(kind, keeps_leader):
     assert {(step.activity, step.keeps_leader) for step in steps_with(kind)} == {(None, keeps_leader)}
 
 
-def test_the_slow_fsync_kind_alone_draws_steps_that_hang_the_leaders_disk():
+def test_a_plan_with_only_slow_fsync_faults_includes_a_hung_disk_on_the_leader():
     assert (NodeFault.HUNG_DISK, False) in {(step.faults[0], step.keeps_leader) for step in steps_with("slow-fsync")}
 
 
@@ -68,7 +68,7 @@ def test_steps_for_another_store_use_only_isolation_cuts_kills_and_pauses():
 
 
 @pytest.mark.parametrize("words", ["delay", "kill-leader"])
-def test_fault_kinds_that_cannot_disable_a_node_are_unusable_for_episodes(words):
+def test_fault_kinds_that_cannot_disable_a_node_are_excluded_from_step_by_step_plans(words):
     assert usable(chosen([words]), is_dkv=True) == ()
 
 
@@ -82,7 +82,7 @@ def test_steps_survive_plan_serialisation_and_a_subset_can_be_selected():
     assert not fewer.is_timed
 
 
-def test_the_load_of_a_replay_lasts_as_long_as_in_the_first_run():
+def test_a_replay_of_selected_steps_keeps_all_operations_of_the_original_run():
     drawn, operations = draw(seed=1, duration_s=9, nodes=3, kinds=(), workload="register", clients=1, rate=5)
     timed = plan.with_episodes(drawn, draw_episodes(1, ALL, 9))
     assert plan.with_steps((timed, operations), [1])[1] == operations

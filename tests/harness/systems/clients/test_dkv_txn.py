@@ -50,7 +50,7 @@ def client(*values, **more):
         (("v", None, None), Version("v|nothing|nothing", 0)),
     ],
 )
-async def test_a_register_whose_three_keys_differ_reads_as_a_value_that_was_never_written(values, seen):
+async def test_reading_a_register_with_three_inconsistent_keys_returns_a_never_written_value(values, seen):
     reader = client(*values)
     assert [await reader.read("k") for _ in range(2)] == [seen, seen]  # by a page and by a batch
 
@@ -73,7 +73,7 @@ async def test_a_failed_comparison_makes_cas_raise_mismatch_and_delete_return_fa
     assert not await writer.delete("k")
 
 
-async def test_a_get_of_a_batch_whose_answer_was_lost_has_no_result():
+async def test_a_read_in_a_batch_is_recorded_without_a_value_if_the_answer_was_lost():
     sender = client()
     answers = [Answer("old", 1), AnswerLost("gone"), Answer(None, 1, is_lost=True), Answer("new", 2), Answer(None, 2)]
     sender._client.batch = AsyncMock(return_value=answers)

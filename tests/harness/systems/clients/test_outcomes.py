@@ -27,7 +27,7 @@ def after(cause: DkvError) -> DkvError:
         (after(Timeout("?")), Unknown, "TIMEOUT"),
     ],
 )
-def test_each_dkv_error_is_mapped_to_its_outcome_with_its_code_and_node(
+def test_each_dkv_error_is_converted_to_an_outcome_that_keeps_the_error_code_and_node(
     error: DkvError, kind: type[Exception], code: str
 ) -> None:
     outcome = as_outcome(error, "n2")
@@ -57,7 +57,7 @@ def test_each_dkv_error_is_mapped_to_its_outcome_with_its_code_and_node(
         ("", False),
     ],
 )
-def test_each_etcd_error_is_classified_as_definite_or_indefinite(text: str, definite: bool) -> None:
+def test_each_etcd_error_is_classified_as_a_definite_failure_or_an_unknown_outcome(text: str, definite: bool) -> None:
     assert gateway.is_definite({"error": text, "code": 14, "message": text}) == definite
 
 

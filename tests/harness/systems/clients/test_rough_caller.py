@@ -29,12 +29,12 @@ def whole_bodies(script):
     return bodies[:-1]
 
 
-def test_a_script_is_marked_whole_exactly_if_an_http_parser_gets_the_whole_request():
+def test_a_generated_request_is_marked_complete_only_if_an_http_parser_reads_it_fully():
     for script in scripts():
         assert whole_bodies(script)[script.place : script.place + 1] == [WRITE.body] * script.is_whole
 
 
-def test_the_same_seeds_generate_the_same_scripts_and_cover_every_kind_of_script():
+def test_generated_requests_are_reproducible_and_cover_every_kind_of_misbehaviour():
     drawn = scripts()
     assert drawn == scripts()
     kinds = {(each.ending, each.is_whole, each.stalls) for each in drawn if each.ending is not Ending.WAIT}
@@ -62,7 +62,7 @@ REDIRECT, REFUSAL, MISMATCH = (
         (False, [SILENCE], Unknown),
     ],
 )
-async def test_an_uncertain_write_is_retried_only_with_its_id_and_stays_uncertain_if_refused(
+async def test_a_write_with_an_unknown_outcome_is_retried_only_if_it_has_a_request_id(
     has_id, answers, error, monkeypatch
 ):
     monkeypatch.setattr(rough_caller, "WITHOUT_ID_SHARE", 0 if has_id else 1)

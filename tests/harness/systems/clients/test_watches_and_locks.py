@@ -37,7 +37,7 @@ def test_watch_and_lock_workloads_detect_each_injected_bug_and_pass_without_one(
     assert verdict.validity == ("invalid" if bug else "valid")
 
 
-def test_a_lock_holder_whose_lease_may_have_expired_does_not_write() -> None:
+def test_a_lock_holder_does_not_write_if_the_grant_arrived_too_late_to_trust_the_lease() -> None:
     nodes, registers = [Node(1, "nowhere", 0)], FencedRegisters()
     client = LockedRegisters(registers, AdaptedClient(Memory(["answers late"]), nodes, nodes, 60.0))
     with pytest.raises(NotApplied, match="LOCK_LOST"):
@@ -48,7 +48,7 @@ def test_a_lock_holder_whose_lease_may_have_expired_does_not_write() -> None:
 @pytest.mark.parametrize(
     "reply", [{"error": {"message": "EOF"}}, {"result": {"canceled": True, "compact_revision": "5"}}]
 )
-def test_a_watch_that_etcd_ends_raises(reply: dict[str, object]) -> None:
+def test_a_watch_that_is_cancelled_by_etcd_raises_an_error(reply: dict[str, object]) -> None:
     with pytest.raises(Unknown, match="the watch ended"):
         changes_of(reply)
 

@@ -45,6 +45,6 @@ async def test_atomically_visible_batches_cause_no_violation():
     shared.report.assert_not_called()
 
 
-async def test_a_key_that_lags_behind_its_batch_is_reported():
+async def test_a_partly_visible_batch_is_reported_as_an_atomicity_violation():
     shared = await performed(lags=True)
     assert shared.report.call_args.args[0].promise is Promise.ATOMIC_VISIBILITY

@@ -24,7 +24,7 @@ from dkv_harness.workloads.owners.wire import request
     ],
     ids=["whole", "no body", "last", "cut off", "accepted watch"],
 )
-async def test_the_caller_parses_a_reply_and_keeps_or_aborts_its_connection_accordingly(
+async def test_the_caller_keeps_its_connection_open_only_if_the_reply_allows_reuse(
     monkeypatch, reply: bytes, status: int, is_kept: bool
 ) -> None:
     reader = Mock(read=AsyncMock(side_effect=[b"HTTP/1.1 ", reply, TimeoutError]))

@@ -9,7 +9,7 @@ from dkv.client import Client, DkvError
 
 
 @pytest.mark.asyncio
-async def test_the_loop_runs_while_a_blocking_watch_connects():
+async def test_the_event_loop_keeps_running_while_a_blocking_watch_connects():
     connected = asyncio.Event()
 
     def hang_up(reader, writer):

@@ -10,7 +10,7 @@ from dkv.client import AsyncClient
 pytestmark = pytest.mark.slow
 
 
-def test_a_node_that_joins_later_gets_a_link(dkv_cluster):
+def test_the_lock_holder_can_reach_a_node_that_joins_later(dkv_cluster):
     cluster = dkv_cluster(n=1)
 
     async def check():

@@ -45,7 +45,7 @@ async def test_an_uncertain_write_is_retried_with_the_same_id_until_it_is_answer
 
 
 @pytest.mark.parametrize(("responses", "has_ids"), [([NO_REPLY], False), ([FORGOTTEN], True), ([NO_REPLY] * 99, True)])
-async def test_an_owner_gives_up_if_the_outcome_of_a_write_cannot_be_determined(
+async def test_a_writer_gives_up_if_the_outcome_of_its_write_cannot_be_determined(
     responses: list[Response], has_ids: bool
 ) -> None:
     with pytest.raises(Unsettled):
@@ -61,7 +61,7 @@ async def test_a_script_is_inconclusive_after_a_write_with_an_unknown_outcome() 
     ("until_s", "clocks_right_until_s", "end"),
     [(9, math.inf, Broken), (0, math.inf, Inconclusive), (9, 0, Inconclusive)],
 )
-async def test_a_script_reports_a_violation_only_while_its_timing_assumptions_hold(
+async def test_a_failed_expectation_is_inconclusive_if_the_script_ran_past_its_time_limit(
     until_s, clocks_right_until_s, end
 ) -> None:
     script = Script(session_with(Mock(), clocks_right_until_s), Mock())
@@ -70,7 +70,7 @@ async def test_a_script_reports_a_violation_only_while_its_timing_assumptions_ho
         script.expect(Promise.LOCK_HOLDER, "the holder", "bob", "ann")
 
 
-async def test_waiting_for_a_token_change_keeps_the_timing_assumption_of_a_script(monkeypatch) -> None:
+async def test_a_script_past_its_time_limit_stays_inconclusive_after_waiting_for_a_token_change(monkeypatch) -> None:
     monkeypatch.setattr(tokens, "SHARDED_CHANGE_S", 0)
     session = session_with(Mock())
     session.shared = replace(session.shared, is_sharded=True)
@@ -81,7 +81,7 @@ async def test_waiting_for_a_token_change_keeps_the_timing_assumption_of_a_scrip
         script.expect_that(Promise.TOKEN_REVOCATION, False, "it got the lock, which may have expired before")
 
 
-async def test_a_report_lists_recent_operations_and_earlier_ones_on_the_key_without_secrets() -> None:
+async def test_a_violation_report_lists_the_latest_operations_and_earlier_ones_on_the_same_key() -> None:
     session = session_with(lambda _: DONE)
     for number in range(30):
         await session.send(request("GET", f"/v1/kv/own/{number}", headers={"Authorization": "secret"}))
@@ -94,7 +94,7 @@ async def test_a_report_lists_recent_operations_and_earlier_ones_on_the_key_with
 
 
 @pytest.mark.parametrize(("timeouts", "end"), [(3, Broken), (restores.SCANS_MAX, HarnessError)])
-async def test_an_empty_backup_does_not_pass_because_its_scans_time_out(timeouts, end, monkeypatch) -> None:
+async def test_the_restore_check_rejects_an_empty_backup_even_if_scans_time_out(timeouts, end, monkeypatch) -> None:
     monkeypatch.setattr(restores, "SCAN_PAUSE_S", 0)
     empty = Response(200, {"items": [], "next": None})
     session = session_with(Mock(side_effect=[DONE, *[NO_REPLY] * timeouts, empty]))

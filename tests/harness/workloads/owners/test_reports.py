@@ -24,7 +24,7 @@ def test_only_operations_on_the_violated_key_are_shown_without_truncation():
     assert "x … x" in shown([WRITE], (), "own/other", "own/")[0]
 
 
-def test_a_report_keeps_the_first_attempt_of_a_write_and_links_its_retries_to_it():
+def test_a_report_shows_the_first_attempt_of_a_write_and_marks_the_retries_as_the_same_id():
     retries = [WRITE._replace(sent_s=time_s, ended_s=time_s + 1) for time_s in range(1, 40)]
     first, *_, last = shown([WRITE, *retries], (), "own/k", "own/")
     assert first.startswith("  0.000 to 1.000 s  n1")
@@ -39,7 +39,7 @@ def test_differing_answers_to_a_retried_batch_are_reported_with_the_affected_com
 
 
 @pytest.mark.asyncio
-async def test_a_scan_that_is_judged_later_is_reported_with_all_its_pages():
+async def test_a_violation_found_long_after_a_scan_still_shows_all_pages_of_the_scan():
     pages = [{"items": [], "next": "more"}, {"items": [{"key": "own/k", "val": "v", "revision": 7}], "next": None}]
     session = session_with(Mock(side_effect=[Response(200, body) for body in [*pages, *[{}] * 20]]))
     timeline = Timeline(session.shared.tally)
@@ -56,7 +56,7 @@ async def test_a_scan_that_is_judged_later_is_reported_with_all_its_pages():
 
 
 @pytest.mark.asyncio
-async def test_a_wrong_event_is_shown_with_the_start_of_its_watch():
+async def test_the_report_of_a_wrong_watch_event_shows_where_the_watch_started():
     session = session_with(lambda _: Response(200, {"items": [], "next": None, "token": "cursor"}))
     events = MagicMock(aclose=AsyncMock())
     events.__anext__ = AsyncMock(return_value=Mock(kind="expire", key="own/k", val=None, revision=9))

@@ -52,7 +52,7 @@ def test_a_node_that_missed_a_join_forms_a_majority_with_the_new_member(groups, 
 
 
 @both_layouts
-def test_a_removed_node_that_returns_exits_without_an_election(groups):
+def test_a_removed_node_that_reconnects_exits_without_causing_an_election(groups):
     world = world_of(4, groups, balance=False)
 
     async def plot():
@@ -83,7 +83,7 @@ def test_a_removed_node_exits_although_all_members_that_it_knows_have_left():
     world.run(plot)
 
 
-def test_a_new_leader_does_not_count_a_stalled_voter():
+def test_removing_the_leader_is_refused_if_the_remaining_majority_needs_a_stalled_voter():
     world = world_of(3)
 
     async def plot():
@@ -109,7 +109,7 @@ def test_a_removal_right_after_an_election_waits_for_a_high_latency_voter():
     world.run(plot)
 
 
-def test_a_voter_does_not_exit_because_a_lagging_followers_member_list_omits_it():
+def test_a_voter_does_not_exit_when_a_lagging_follower_does_not_list_it_as_a_member():
     world = world_of(5, on_cut_link="stay")
 
     async def plot():
@@ -126,7 +126,7 @@ def test_a_voter_does_not_exit_because_a_lagging_followers_member_list_omits_it(
     world.run(plot)
 
 
-def test_a_node_stays_if_its_leader_restarts_in_the_middle_of_its_removal():
+def test_a_node_remains_a_voter_if_the_leader_restarts_halfway_through_removing_it():
     world = world_of(2)
 
     async def plot():
@@ -165,7 +165,7 @@ def test_a_joining_node_is_not_blocked_by_another_joiner_that_stalls_or_is_remov
     world.run(plot)
 
 
-def test_a_dead_joiner_does_not_block_a_group_from_adding_another_replica():
+def test_a_node_that_dies_while_joining_does_not_block_a_group_from_adding_another_replica():
     world = world_of(3, 2, replicas=5)
 
     async def plot():
@@ -225,7 +225,7 @@ def test_if_all_nodes_leave_at_once_the_leader_stays():
 
 
 @pytest.mark.parametrize("frozen", [N2, N3])
-def test_a_transfer_without_a_target_avoids_a_voter_that_has_just_frozen(frozen):
+def test_an_automatic_choice_of_the_next_leader_skips_a_voter_that_has_just_frozen(frozen):
     world = world_of(3)
 
     async def plot():
@@ -245,7 +245,7 @@ def start_election_instead_of_transfer(world, group, winner):
     library.transfer = lambda target: transfer(winner)
 
 
-def test_a_transfer_that_another_node_wins_is_redirected_to_the_winner():
+def test_a_leadership_transfer_redirects_the_caller_if_a_third_node_wins_the_election():
     world = world_of(3)
 
     async def plot():
@@ -287,7 +287,7 @@ def test_a_transfer_to_a_leaving_node_is_refused():
 
 
 @both_layouts
-def test_with_cluster_size_set_lost_hosts_can_be_replaced_one_after_another(groups):
+def test_lost_hosts_can_be_replaced_one_after_another_if_a_cluster_size_is_configured(groups):
     world = world_of(3, groups, cluster_size=3)
 
     async def plot():
@@ -301,7 +301,7 @@ def test_with_cluster_size_set_lost_hosts_can_be_replaced_one_after_another(grou
 
 
 @pytest.mark.parametrize(("nodes", "cluster_size", "down_s"), [(4, 3, 8), (3, 3, 30), (4, None, 30)])
-def test_a_node_that_is_not_surplus_or_returns_in_time_keeps_its_vote(nodes, cluster_size, down_s):
+def test_a_dead_node_keeps_its_vote_if_it_returns_in_time_or_the_cluster_is_not_oversized(nodes, cluster_size, down_s):
     world = world_of(nodes, cluster_size=cluster_size)
 
     async def plot():

@@ -58,7 +58,7 @@ def test_a_dead_or_isolated_follower_causes_no_leadership_transfer(fault):
 
 
 @pytest.mark.parametrize("groups", [1, 2])
-def test_on_cut_link_stay_keeps_the_leader_despite_a_cut_link(groups):
+def test_the_leader_stays_despite_a_cut_link_if_configured_to_stay(groups):
     world = world_of(3, groups, on_cut_link="stay")
 
     async def plot():

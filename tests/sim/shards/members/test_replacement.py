@@ -33,7 +33,7 @@ def is_member(world, node):
     return world.leader(HOME).components.directory.row(node) is not None
 
 
-def test_with_one_group_a_replacement_is_ready_soon_and_can_be_stopped():
+def test_the_cluster_keeps_serving_if_a_replacement_node_is_killed_right_after_it_is_ready():
     world = world_of(3, cluster_size=3)
 
     async def plot():
@@ -52,7 +52,7 @@ def test_with_one_group_a_replacement_is_ready_soon_and_can_be_stopped():
     world.run(plot)
 
 
-def test_a_demoted_node_votes_again_and_never_counts_as_removed():
+def test_a_demoted_node_that_reconnects_becomes_a_learner_and_then_a_voter_again():
     world = world_of(3, cluster_size=3)
 
     async def plot():
@@ -74,7 +74,7 @@ def test_a_demoted_node_votes_again_and_never_counts_as_removed():
 
 
 @pytest.mark.parametrize("changes_leader", [False, True])
-def test_a_demoted_node_votes_again_while_gossip_is_split(changes_leader):
+def test_a_demoted_node_becomes_a_voter_again_even_if_gossip_is_partitioned(changes_leader):
     world = world_of(4, cluster_size=3)
 
     async def plot():
@@ -92,7 +92,7 @@ def test_a_demoted_node_votes_again_while_gossip_is_split(changes_leader):
 
 
 @pytest.mark.parametrize("command", ["leave", "remove"])
-def test_a_node_removed_while_gossip_is_split_is_not_made_a_voter_by_the_next_leader(command):
+def test_a_new_leader_does_not_promote_a_removed_node_while_gossip_is_partitioned(command):
     world = world_of(4, cluster_size=3)
 
     async def plot():
@@ -108,7 +108,7 @@ def test_a_node_removed_while_gossip_is_split_is_not_made_a_voter_by_the_next_le
     world.run(plot)
 
 
-def test_a_leaving_node_gets_no_vote_back_if_the_leader_dies_between_taking_its_vote_and_its_row():
+def test_a_leaving_node_is_not_promoted_again_if_the_leader_dies_halfway_through_the_removal():
     world = world_of(4, cluster_size=3)
 
     async def plot():
@@ -134,7 +134,7 @@ def test_a_leaving_node_gets_no_vote_back_if_the_leader_dies_between_taking_its_
     world.run(plot)
 
 
-def test_a_sharded_cluster_demotes_no_node():
+def test_a_sharded_cluster_does_not_demote_a_dead_node_when_a_replacement_joins():
     world = world_of(3, 3, cluster_size=3)
 
     async def plot():
@@ -163,7 +163,7 @@ def test_a_replacement_node_stays_unready_while_the_leader_stalls(groups, fault)
     world.run(plot)
 
 
-def test_only_the_replacement_node_delays_its_readiness_and_only_once():
+def test_only_a_newly_joined_replacement_is_unready_while_an_old_voter_is_stalled():
     world = world_of(3, cluster_size=3)
 
     async def plot():
@@ -228,7 +228,7 @@ def test_a_change_of_leader_does_not_delay_the_removal_of_a_surplus_member():
     world.run(plot)
 
 
-def test_a_new_leader_does_not_remove_a_member_for_the_sum_of_two_short_absences():
+def test_a_new_leader_does_not_remove_a_member_that_was_briefly_down_twice():
     world = world_of(4, cluster_size=3)
 
     async def plot():

@@ -24,7 +24,7 @@ def resignations(world):
 
 
 @pytest.mark.parametrize("groups", [1, 3])
-def test_a_throttled_leader_is_replaced_each_time_that_it_leads(groups):
+def test_a_leader_with_limited_bandwidth_is_replaced_again_if_it_regains_the_leadership(groups):
     world = slow_world(groups)
 
     async def plot():
@@ -59,7 +59,7 @@ def test_each_node_resigns_once_at_most_if_all_links_are_overloaded(timeout_s):
     world.run(plot)
 
 
-def test_a_throttled_leader_is_replaced_after_an_overload_of_all_links():
+def test_a_leader_with_limited_bandwidth_is_replaced_even_after_all_links_were_overloaded():
     world = slow_world()
 
     async def plot():
@@ -109,7 +109,7 @@ def test_high_latency_leaders_do_not_resign_just_because_another_leader_is_busie
 
 
 @pytest.mark.parametrize("reason", ["the setting", "a follower is down"])
-def test_a_throttled_leader_stays_if_so_configured_or_if_a_follower_is_down(reason):
+def test_a_bandwidth_limited_leader_stays_if_configured_to_stay_or_if_a_follower_is_down(reason):
     world = slow_world(on_slow_leader="stay" if reason == "the setting" else "transfer")
 
     async def plot():
@@ -142,7 +142,7 @@ def test_a_write_that_takes_longer_than_the_usual_timeout_causes_no_resignation(
     world.run(plot)
 
 
-def test_only_an_operators_leadership_transfer_waits_for_queued_writes():
+def test_a_leadership_transfer_by_an_operator_waits_for_writes_queued_on_a_slow_link():
     world = slow_world()
 
     async def plot():
@@ -174,7 +174,7 @@ def test_a_leadership_transfer_to_a_dead_node_fails_without_waiting_for_queued_w
     world.run(plot)
 
 
-def test_a_leader_with_a_slow_disk_hands_over_although_the_others_had_a_cut_link():
+def test_a_leader_with_a_slow_disk_hands_over_even_to_a_node_whose_link_was_recently_cut():
     world = slow_world()
 
     async def plot():
@@ -190,7 +190,7 @@ def test_a_leader_with_a_slow_disk_hands_over_although_the_others_had_a_cut_link
     world.run(plot)
 
 
-def test_a_high_latency_leader_delays_a_transfer_to_the_nodes_of_a_flapping_link():
+def test_a_distant_leader_keeps_the_leadership_while_the_link_between_the_other_nodes_flaps():
     world = slow_world()
     flapping_links = links_between(N1, [N2])
 

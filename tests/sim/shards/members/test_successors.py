@@ -174,7 +174,7 @@ TABLE = [
         for condition, result in zip(CONDITIONS, results, strict=True)
     ],
 )
-def test_each_transfer_trigger_picks_the_expected_successor_for_each_follower_problem(
+def test_the_expected_follower_becomes_leader_for_each_transfer_reason_and_follower_problem(
     trigger, layout, favourite, condition, expected
 ):
     groups, group = LAYOUTS[layout]
@@ -259,7 +259,7 @@ def test_a_leader_low_on_disk_space_transfers_leadership_only_to_a_ready_followe
 
 @pytest.mark.parametrize("groups", [1, 2])
 @pytest.mark.parametrize("condition", ["healthy", "low disk", "lagging"])
-def test_a_stopping_leader_takes_a_distant_follower_only_if_the_near_one_is_poor(groups, condition):
+def test_a_stopping_leader_picks_a_distant_follower_only_if_the_near_follower_is_impaired(groups, condition):
     world = world_of(3, groups)
 
     async def plot():
@@ -277,7 +277,7 @@ def test_a_stopping_leader_takes_a_distant_follower_only_if_the_near_one_is_poor
     world.run(plot)
 
 
-def test_a_stopping_leader_prefers_a_follower_that_is_short_of_disk_to_one_that_has_just_frozen():
+def test_a_stopping_leader_prefers_a_follower_with_low_disk_space_to_a_frozen_follower():
     world = world_of(3)
 
     async def plot():

@@ -49,21 +49,25 @@ def stale_at(time_s: float) -> Window:
         (stale_at(3), {"a": Item(10, "2")}, Promise.STALE_READS),
     ],
 )
-def test_a_read_near_two_batches_must_match_a_state_possible_in_its_time_window(
+def test_a_read_concurrent_with_two_batches_must_see_a_state_that_existed_during_the_read(
     window: Window, items: dict, promise: Promise | None
 ) -> None:
     assert broken_by(judge_items, after(FIRST, SECOND), window, items) is promise
 
 
 @pytest.mark.parametrize(("is_atomic", "promise"), [(True, Promise.READS), (False, None)])
-def test_a_pending_batch_once_seen_must_be_fully_visible_only_if_it_is_atomic(is_atomic: bool, promise) -> None:
+def test_seeing_one_key_of_a_batch_requires_seeing_the_others_only_if_the_batch_is_atomic(
+    is_atomic: bool, promise
+) -> None:
     timeline = after(FIRST, Batch(SECOND.commands, is_atomic), is_sharded=True)
     judge_items(timeline, at(2.1), {"a": NEW})
     assert broken_by(judge_items, timeline, at(2.2), {"b": OLD}) is promise
 
 
 @pytest.mark.parametrize(("applied", "promise"), [([SECOND], None), ([], Promise.READS)], ids=["answered", "refused"])
-def test_a_read_of_a_pending_write_is_judged_once_the_outcome_of_the_write_is_known(applied: list, promise) -> None:
+def test_reading_the_value_of_a_pending_write_is_a_violation_if_that_write_is_later_refused(
+    applied: list, promise
+) -> None:
     timeline = after(FIRST)
     timeline.open()
     timeline.when_settled(lambda: judge_items(timeline, at(2.2), {"a": NEW}))
@@ -82,9 +86,7 @@ def test_a_read_of_a_pending_write_is_judged_once_the_outcome_of_the_write_is_kn
         (2, Item(10, ttl_s=math.inf), 0, Promise.TTL),
     ],
 )
-def test_a_read_of_a_key_with_a_ten_second_ttl_is_judged_by_the_time_of_the_read(
-    time_s, item, clocks_right_until_s, promise
-) -> None:
+def test_a_key_with_a_ttl_must_be_readable_before_the_ttl_ends(time_s, item, clocks_right_until_s, promise) -> None:
     timeline = after(put("a", ttl_s=10), clocks_right_until_s=clocks_right_until_s)
     assert broken_by(judge_items, timeline, at(time_s), {"a": item}) is promise
 
@@ -99,7 +101,7 @@ def test_a_read_of_a_key_with_a_ten_second_ttl_is_judged_by_the_time_of_the_read
         pytest.param([0.3, 0.3, 0.3, 2] * 50, math.inf, None, id="ever new leaders"),
     ],
 )
-def test_a_late_expiry_is_reported_only_after_enough_proven_time_with_a_leader(
+def test_a_late_expiry_is_a_violation_only_if_the_cluster_served_steadily_long_after_the_ttl(
     gaps_s, clocks_right_until_s, promise
 ) -> None:
     timeline = after(put("a", ttl_s=1), clocks_right_until_s=clocks_right_until_s)
@@ -111,7 +113,7 @@ def test_a_late_expiry_is_reported_only_after_enough_proven_time_with_a_leader(
     assert broken_by(keep_reading) is promise
 
 
-def test_only_a_waiting_read_that_overlaps_a_batch_may_see_its_intermediate_state() -> None:
+def test_only_a_wait_request_concurrent_with_a_batch_is_allowed_to_see_a_half_applied_batch() -> None:
     timeline = after()
     batch = Batch([put("a"), Command("delete", "a")])
     judge_write(timeline, batch, Answer([Result(False, 10, "1"), Result(True, 10)]), 1, 2)
@@ -120,7 +122,7 @@ def test_only_a_waiting_read_that_overlaps_a_batch_may_see_its_intermediate_stat
     assert broken_by(judge_items, timeline, at(1.5), {"a": OLD}) is Promise.READS
 
 
-def test_an_expired_key_comes_back_only_in_stale_reads() -> None:
+def test_an_expired_key_that_reappears_is_a_violation_except_in_a_stale_read() -> None:
     timeline = after(put("a", ttl_s=1))
     judge_items(timeline, at(3), {"a": None})
     assert broken_by(judge_items, timeline, stale_at(4), {"a": OLD}) is None
@@ -158,11 +160,13 @@ def test_a_scan_result_is_judged_against_the_keys_that_should_exist(
 @pytest.mark.parametrize(
     ("window", "counts"), [(at(1.2), [0, 2]), (at(1.2, is_one_state=False), [0, 1, 2]), (at(2), [2])]
 )
-def test_a_count_near_a_batch_must_match_a_state_possible_in_its_time_window(window: Window, counts: list[int]) -> None:
+def test_a_count_concurrent_with_a_batch_must_match_a_state_that_existed_during_the_count(
+    window: Window, counts: list[int]
+) -> None:
     assert [count for count in range(4) if not broken_by(judge_count, after(FIRST), window, "", count)] == counts
 
 
-def test_scan_pages_from_two_earlier_states_do_not_prove_that_a_pending_write_applied() -> None:
+def test_a_scan_of_several_pages_is_not_taken_as_proof_that_a_pending_write_was_applied() -> None:
     timeline = after(FIRST, Command("delete", "a"))
     pages = Window(Promise.READS, 0.9, 2.1, 2.1, is_one_state=False)
     judge_items(timeline, pages, {"a": None, "b": OLD})

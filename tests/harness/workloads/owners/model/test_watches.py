@@ -56,7 +56,7 @@ def test_a_watch_stream_is_judged_against_the_changes_that_were_written(names: s
     assert broken_by(hear, mirror_of_all_events(), names) is promise
 
 
-def test_a_sharded_watch_is_ordered_per_key_and_complete_only_with_all_keys() -> None:
+def test_a_sharded_watch_needs_the_events_of_all_keys_but_no_order_between_keys() -> None:
     mirror = mirror_of_all_events(is_sharded=True)
     hear(mirror, "a prefix a-again")
     assert mirror.lacks(9) == str(EVENTS["b"])
@@ -64,7 +64,7 @@ def test_a_sharded_watch_is_ordered_per_key_and_complete_only_with_all_keys() ->
     assert mirror.lacks(9) == ""
 
 
-def test_a_key_watch_must_get_the_deletion_of_its_prefix_but_no_event_of_a_longer_key() -> None:
+def test_a_watch_on_one_key_must_receive_a_prefix_deletion_that_covers_the_key() -> None:
     timeline = after(put("ab"))
     mirror = Mirror(timeline, "ab", is_key=True)
     judge_write(extend(timeline, put("abc")), DeletePrefix("a"), Answer(deleted=2), 5, 6)
@@ -74,7 +74,9 @@ def test_a_key_watch_must_get_the_deletion_of_its_prefix_but_no_event_of_a_longe
 
 
 @pytest.mark.parametrize(("revision", "promise"), [(25, Promise.WATCHES), (15, Promise.NOT_EARLY)])
-def test_an_expiry_event_after_a_skipped_set_event_is_a_violation_of_the_watch(revision: int, promise: Promise) -> None:
+def test_a_watch_that_delivers_an_expiry_but_skips_the_preceding_set_is_a_violation(
+    revision: int, promise: Promise
+) -> None:
     timeline = after(put("a"))
     mirror = Mirror(timeline, "")
     extend(timeline, put("a", "2", ttl_s=1))

@@ -61,7 +61,7 @@ def test_the_model_accepts_the_right_answer_to_a_command_and_rejects_a_wrong_one
         (Command("incr", "new", ttl_s=2), 2),
     ],
 )
-def test_the_model_tracks_the_time_to_live_that_each_command_leaves(command: Command, ttl_s: float | None) -> None:
+def test_the_model_tracks_the_ttl_of_a_key_after_each_command(command: Command, ttl_s: float | None) -> None:
     lifetime = after(STATE, command).row(command.key).lifetime
     assert (lifetime and lifetime.ttl_s) == ttl_s
 
@@ -96,7 +96,7 @@ def test_a_transaction_fails_at_its_first_false_comparison(keys: str, possible_f
         assert broken is (None if failed in possible_failures else Promise.TRANSACTIONS)
 
 
-def test_a_prefix_deletion_may_or_may_not_count_a_key_that_is_due_to_expire() -> None:
+def test_a_prefix_deletion_count_is_accepted_with_or_without_a_key_that_is_due_to_expire() -> None:
     accepted = [
         n for n in range(9) if not broken_by(judge_write, after(STATE), DeletePrefix(""), Answer(deleted=n), 5, 6)
     ]
