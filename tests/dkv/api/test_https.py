@@ -240,9 +240,8 @@ async def test_a_watch_relayed_to_a_peer_uses_plain_http_only_if_plain_peers_is_
 ):
     egress = Egress(certificates=pki.of("n2", plain_peers=plain_peers))
     async with start_edge(Watched(inside), certificates=pki.of("n1") if has_tls else None) as edge:
-        relay = Relay(
-            egress, LeaderHint("n1", edge.rest), "/v1/watch", SimpleNamespace(header={}.get, forwarded_for=str), "n2"
-        )
+        exchange = SimpleNamespace(headers={}, header={}.get, forwarded_for=str)
+        relay = Relay(egress, LeaderHint("n1", edge.rest), "/v1/watch", exchange, "n2")
         async with aclosing(relay.blocks()) as blocks:
             if has_tls or plain_peers:
                 assert last_id(await anext(blocks))

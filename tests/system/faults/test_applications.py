@@ -138,12 +138,11 @@ def test_a_redirect_through_the_proxy_points_to_the_leaders_proxy_address(cluste
 
 
 @plain_only
-def test_a_watch_reports_a_problem_while_its_node_is_frozen(cluster, web):
-    node = follower(cluster)
-    client = client_of(cluster, [web.address(node)])
+def test_a_watch_reports_a_problem_while_all_nodes_are_frozen(cluster, web):
+    client = client_of(cluster, [web.address(follower(cluster))])
     with client, ThreadPoolExecutor() as threads, client.watch("frozen") as events:
         reading = threads.submit(next, events, None)
-        with cluster.pause(node):
+        with cluster.pause("all"):
             eventually(lambda: "has sent nothing" in str(events.trouble), True)
         client.set("frozen", "thawed")
         assert reading.result(PATIENCE_S).val == "thawed"

@@ -26,7 +26,10 @@ from tests.harness.workloads.owners.sessions import session_with
 
 IDS = "Idempotency-Key X-DKV-Mark"
 BY_CLIENTS = {
-    "GET /v1/watch": ("prefix key from Last-Event-ID X-DKV-Ping", "owners' watchers, and the check of a restore"),
+    "GET /v1/watch": (
+        "prefix key from Last-Event-ID X-DKV-Ping X-DKV-More",
+        "owners' watchers, and the check of a restore",
+    ),
     "POST /v1/unlock/{lock}": (f"token now {IDS}", "scripts.locks.revocation"),
     "GET /v1/tokens": ("", "scripts.tokens"),
     "PUT /v1/tokens/{token}": (IDS, "scripts.tokens"),
