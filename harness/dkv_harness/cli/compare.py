@@ -11,11 +11,13 @@ from dkv.runtime.command_line import output_option
 from dkv_harness.cli.options import Tolerance
 from dkv_harness.exits import ended, wants_json
 
+RUN = click.Path(exists=True, file_okay=False, path_type=Path)
+
 
 @click.command("compare", epilog=exit_codes("dkv-harness compare"))
-@click.argument(
-    "runs", nargs=-1, required=True, type=click.Path(exists=True, file_okay=False, path_type=Path), metavar="RUN..."
-)
+@click.argument("before", type=RUN, metavar="A")
+@click.argument("after", type=RUN, required=False, metavar="[B]")
+@click.argument("later", type=RUN, nargs=-1, metavar="[LATER]...")
 @click.option(
     "--out",
     type=click.Path(path_type=Path),
@@ -31,7 +33,14 @@ from dkv_harness.exits import ended, wants_json
 @output_option
 @click.pass_context
 def compare(
-    context: click.Context, /, runs: tuple[Path, ...], out: Path | None, tolerance: float | None, output: str | None
+    context: click.Context,
+    /,
+    before: Path,
+    after: Path | None,
+    later: tuple[Path, ...],
+    out: Path | None,
+    tolerance: float | None,
+    output: str | None,
 ) -> None:
     """Tell what became faster or slower between two runs, or in the last of a series of load tests.
 
@@ -53,6 +62,7 @@ def compare(
       dkv-harness compare --tolerance 10% runs/before runs/after
       dkv-harness compare runs/nightly/* --out trend.html
     """
+    runs = [before] if after is None else [before, after, *later]
     if len(runs) == 1 and out is None:
         raise click.UsageError("`compare` needs two or more runs, or --out to begin a history with one.")
     from dkv_harness.compare import commands  # Imported late, so that the other subcommands start quickly.
