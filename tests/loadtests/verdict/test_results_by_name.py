@@ -234,6 +234,13 @@ def test_too_many_fleet_instances_per_process_cause_a_warning():
     assert "use --processes 4" in next(blind_spots.of_instances(1000, 2)).text
 
 
+def test_with_tls_the_warning_about_too_many_instances_begins_above_fifty():
+    assert [*blind_spots.of_instances(200, 4, has_tls=True)] == []
+    (warning,) = blind_spots.of_instances(200, 1, has_tls=True)
+    assert "TLS handshakes" in warning.text
+    assert "use --processes 4" in warning.text
+
+
 def test_keys_that_still_exist_long_after_their_ttl_cause_a_warning():
     assert not [*blind_spots.of_expiries([-5, 0.5])]
     (caveat,) = blind_spots.of_expiries([-5, 0.5, 4, 12])

@@ -502,6 +502,7 @@ class CoordinatingRun(Run):
             stored_keys=self._preload.stored_keys,
             given_up=self._course.trouble,
             proxy=self.cluster.proxy,
+            has_tls=self.cluster.access.tls is not None,
             unapplied=[*self.skipped_settings, *self._warnings, *self._undone_edits],
             has_cluster=bool(self._observer.record.observed.nodes),
             names=self.cluster.names(),

@@ -17,6 +17,12 @@ INSTANCES_MAX = 250
 The instances in a process handle a change one after the other, in about 0.1 ms each. With more of them, the last
 instance would wait several times as long for Locust as for the store.
 """
+TLS_INSTANCES_MAX = 50
+"""The same limit for a cluster with TLS.
+
+When a node restarts, its instances reconnect, and each handshake takes Locust about 3 ms. With 200 instances in one
+process, the handshakes of a rolling restart delayed changes by 6 s.
+"""
 SILENCE_S_MIN = 2.0
 """The test warns about a user that has been in a task for at least this long without reporting a request.
 
@@ -33,10 +39,17 @@ _HIDDEN_FAULTS = ("pause", "isolate")
 """The faults that leave a node's connections open. A client that watches that node must detect them by itself."""
 
 
-def of_instances(instances: int, processes: int) -> Iterator[Caveat]:
+def of_instances(instances: int, processes: int, *, has_tls: bool = False) -> Iterator[Caveat]:
     """Warn if a process has so many instances that the delay of a change is mostly Locust's."""
     each = math.ceil(instances / max(1, processes))
-    if each > INSTANCES_MAX:
+    if has_tls and each > TLS_INSTANCES_MAX:
+        yield Caveat(
+            f"one Locust process ran {each:,} instances, which make their TLS handshakes in turn, so the delays at the "
+            f"start and after a restart are partly Locust's own; use --processes "
+            f"{math.ceil(instances / TLS_INSTANCES_MAX)}, on free cores",
+            (Affects.LATENCY, Affects.EVENTS),
+        )
+    elif each > INSTANCES_MAX:
         yield Caveat(
             f"one Locust process ran {each:,} instances, which take each change in turn, so flag and deploy are partly "
             f"Locust's own delay; use --processes {math.ceil(instances / INSTANCES_MAX)}, on free cores",

@@ -80,6 +80,7 @@ class Happened:
     """Why the requested load could not be generated, if that caused the test to be aborted before its events."""
     proxy: str = ""
     """The address of the load balancer that the user gave as the test's target, or ""."""
+    has_tls: bool = False
     unapplied: Sequence[str] = ()
     """Warnings about settings that did not take effect, such as an ignored line in ``locust.conf`` or a rejected edit
     in the web UI.
@@ -171,7 +172,8 @@ def _of_blind_spots(ledger: Ledger, happened: Happened) -> Iterator[Caveat]:
     if happened.windows[1:]:
         yield from blind_spots.of_silent_users(ledger)
     if happened.load:
-        yield from blind_spots.of_instances(happened.load.observed.instances, len(ledger.window.cpu_s))
+        processes = len(ledger.window.cpu_s)
+        yield from blind_spots.of_instances(happened.load.observed.instances, processes, has_tls=happened.has_tls)
 
 
 def _of_other_programs(profile: causes.Profile, plan: Plan) -> Iterator[Caveat]:
