@@ -159,6 +159,11 @@ class Nodes:
         """Whether the client spreads its reads over all nodes even if the leader asks for them
         (``X-DKV-Read-Here``).
         """
+        self.prefers_given_until = -math.inf
+        """Until this time, a client that was given one address uses the other members only if that node fails.
+
+        So a short program opens no further connections, and does not pay for reads at followers.
+        """
         self._inviter = ""
         self._invited_until = -math.inf
         self.cluster = ""
@@ -253,6 +258,8 @@ class Nodes:
         if slot is not None and (without := self.routes.without_replica.get(slot)):
             nodes = [node for node in nodes if node not in without] or nodes
         chosen = nodes[self._rotation % len(nodes)]
+        if now < self.prefers_given_until and slot is None and self.given[0] in nodes:
+            chosen = self.given[0]
         if may_be_invited and self._is_invited(now) and self._inviter in nodes:
             chosen = self._inviter
         if any_speed or len(nodes) == 1 or self.latencies.is_surely_quick(chosen, now):

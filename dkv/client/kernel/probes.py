@@ -204,6 +204,8 @@ class Probes:
         if self.members_at == -math.inf and len(self._nodes.given) > 1:
             self.members_at = now + MEMBERS_INTERVAL_S
         elif self._nodes.has_met_member:
+            if self.members_at == -math.inf and not self._nodes.spreads_reads:
+                self._nodes.prefers_given_until = now + MEMBERS_INTERVAL_S
             self.members_at = now + MEMBERS_INTERVAL_S
             self._ask_for_members([], now)
 

@@ -159,3 +159,20 @@ def test_the_renewal_thread_uses_members_that_the_async_client_discovered_later(
         client._hear_members(reply(listing(A, B, C)))
         renewing._session.operation(SET, None, 1.0)
         assert renewing._session.nodes.known == (A, B, C)
+
+
+def test_a_client_with_one_address_reads_at_other_members_only_after_a_failure_or_ten_seconds():
+    nodes = Nodes([B], Random(1))
+    probes = Probes(nodes)
+    nodes.hear_term(reply({}).headers)
+    probes.want_members(0)
+    probes.hear_members(reply(listing(*NODES)))
+
+    def read_at(now):
+        return {nodes.choose(now, at_leader=False) for _ in range(6)}
+
+    assert read_at(1) == {B}
+    nodes.exclude(B, 2, 1)
+    assert read_at(2) == {A, C}
+    assert read_at(4) == {B}
+    assert read_at(MEMBERS_INTERVAL_S) == {A, B, C}
