@@ -21,12 +21,12 @@ from dkv.client.kernel.core import Operation
 from dkv.client.kernel.latencies import Latencies
 from dkv.client.kernel.nodes import Nodes, parse_address, parse_addresses
 from dkv.client.kernel.probes import Probes
-from dkv.client.kernel.retry import Retry
+from dkv.client.kernel.retry import Retry, limited
 from dkv.client.locking.locks import LockState, read_state
 from dkv.client.locking.releases import ReleaseQueue
 from dkv.client.requests import arguments, calls, scans
 from dkv.client.requests.arguments import Duration
-from dkv.client.requests.calls import Call, Command
+from dkv.client.requests.calls import Call, Command, Kind
 from dkv.client.requests.protocol import Answer, Value, find_rest
 from dkv.client.requests.scans import OpenScans, Page, Paging
 from dkv.client.requests.steps import Done
@@ -48,6 +48,9 @@ PROCESSES_MAX = 1_000_000
 
 To stay unique, a client in a forked child uses ``pid * PROCESSES_MAX`` plus the number that it inherited.
 """
+
+_RENEWAL = Kind.RENEWAL
+_OTHER = Kind.OTHER
 
 
 @dataclass(frozen=True, slots=True)
@@ -252,13 +255,25 @@ class Session:
         return Operation(
             call,
             self.nodes,
-            self._retry,
+            self._retry_for(call, deadline),
             self._rng,
             deadline=deadline,
             only=node,
             probes=self.probes,
             new_credentials=self.access.after_refusal,
         )
+
+    def _retry_for(self, call: Call[Any], deadline: float) -> Retry:
+        """Return the policy for ``call``. Some calls must not spend their whole timeout on a dead cluster.
+
+        A wait warns of an outage only when a poll has failed. Renewals and releases are sent by the thousand, and the
+        copies of a renewal follow each other without a backoff. A change of the cluster has its long timeout for the
+        change itself.
+        """
+        if call.wait_s > 0 or call.kind is _RENEWAL or call.is_release:
+            return limited(self._retry)
+        is_long_change = call.kind is _OTHER and deadline > self._clock() + self.timeout_s
+        return limited(self._retry) if is_long_change else self._retry
 
     def queue(self, admission: Admission, call: Call[Any]) -> Queue | None:
         """Return the client-side queue that limits the concurrency of ``call``, or None if the call has no key.

@@ -53,7 +53,7 @@ The interval is longer if renewals usually take longer. It is shortened so that 
 into the renewal's timeout.
 
 A copy on a new connection is preceded by a ping, and both must reach a working node. With one of three nodes frozen,
-that succeeds in four of nine cases. The default ``Retry`` allows 20 attempts, which take 4 s. The chance that all of
+that succeeds in four of nine cases. By default a renewal has 20 attempts, which take 4 s. The chance that all of
 them fail is 1 in 100,000.
 """
 

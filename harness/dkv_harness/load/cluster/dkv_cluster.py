@@ -16,8 +16,9 @@ from typing import TYPE_CHECKING, Any
 
 import gevent
 
-from dkv.client import Client, DkvError
+from dkv.client import Client, DkvError, Retry
 from dkv.client.kernel.nodes import Nodes
+from dkv.client.kernel.retry import LIMITED_ATTEMPTS
 from dkv.client.requests import routes
 from dkv_harness.cluster.access.exchange import KeptConnections, Unanswered
 from dkv_harness.cluster.configuration.rundir import RunDir
@@ -292,7 +293,8 @@ class DkvCluster(UnderLoad):
 
     def _client(self, timeout_s: float) -> Client:
         healthy = [node for node in self.addresses if not self._is_avoided(node)] or self.addresses
-        return Client(healthy, timeout_s, idempotent=False, token=self.access.token, ca=self.access.tls)
+        retry = Retry(max_attempts=LIMITED_ATTEMPTS)  # A long timeout is for large writes, not for a dead cluster.
+        return Client(healthy, timeout_s, retry=retry, idempotent=False, token=self.access.token, ca=self.access.tls)
 
     def _write(self, batches: Batches) -> str | None:
         is_sharded = len(self._ask_any("/v1/shards", "groups").get("groups", ())) > 1

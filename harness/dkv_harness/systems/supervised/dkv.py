@@ -14,7 +14,8 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppres
 from functools import partial
 from typing import Any
 
-from dkv.client import AsyncClient, DkvError
+from dkv.client import AsyncClient, DkvError, Retry
+from dkv.client.kernel.retry import LIMITED_ATTEMPTS
 from dkv.client.watches.watch_aio import AsyncWatch
 from dkv_harness.cluster import crashes, startup
 from dkv_harness.cluster.access import observe, security
@@ -176,7 +177,8 @@ class DkvSystem(Supervised):
         """Return an ``AsyncClient`` of these nodes, with the clients' token or, if ``as_admin``, the root token."""
         addresses = [self._facts[name]["rest"] for name in names]
         credentials = self.cluster.credentials if as_admin else self.user
-        return AsyncClient(addresses, timeout_s, token=credentials.token, ca=credentials.ca)
+        retry = Retry(max_attempts=LIMITED_ATTEMPTS)  # A long timeout is for slow requests, not for a dead cluster.
+        return AsyncClient(addresses, timeout_s, retry=retry, token=credentials.token, ca=credentials.ca)
 
     async def contents(self, name: str) -> dict[str, str]:
         """Return every key with its value, read at this node. Raises Undecided."""
