@@ -6,9 +6,17 @@ import codecs
 import io
 import json
 import re
+from base64 import b64decode
 from collections.abc import Iterator
 from functools import partial
 from typing import Any, BinaryIO, Final
+
+import msgspec
+
+from dkv.client.requests import arguments
+from dkv.client.requests.calls import Command
+from dkv.errors import DkvError
+from dkv.notation import quoted
 
 LINE_BYTES_MAX: Final = 16 * 1024 * 1024
 """The limit for one line. The largest value takes 12 MiB of JSON if every character is escaped."""
@@ -51,6 +59,56 @@ _FOREIGN: Final = (
 
 The patterns cannot match inside a value of a dkv export, because quotes are escaped there.
 """
+
+
+class Line(msgspec.Struct, forbid_unknown_fields=True):
+    """One line of an export, which describes one key. An element of ``items`` in ``GET /v1/kv`` is accepted too.
+
+    ``revision`` is ignored, because it is meaningful only in the cluster that the key came from.
+    """
+
+    key: str
+    val: str
+    ttl: float | None = None
+    revision: int | None = None
+    encoding: str | None = None
+    type: str | None = None
+
+
+_decode = msgspec.json.Decoder(Line).decode
+
+
+def command_of(raw: bytes) -> Command:
+    """Convert a line to a set command. Raises ``ValueError``."""
+    try:
+        line = _decode(raw)
+        command: Command = {"cmd": "set", "key": line.key, "val": line.val}
+        if line.encoding is not None:
+            _add_encoding(command, line)
+        elif line.type == "bytes":
+            raise ValueError('it has "type": "bytes" but lacks "encoding": "base64", which a binary value requires')
+        if line.ttl is not None:
+            command["ttl"] = arguments.ttl("ttl", line.ttl)
+    except (ValueError, DkvError) as error:  # msgspec's errors, and UnicodeDecodeError
+        why = str(error).rstrip(".") if _is_utf8(raw) else "its encoding is neither UTF-8 nor UTF-16"
+        cut = "" if raw.endswith(b"\n") else "; it has no line break, as if the file had been cut off there"
+        raise ValueError(f"{why}{cut}") from None
+    return command
+
+
+def _add_encoding(command: Command, line: Line) -> None:
+    """Apply a line's ``encoding`` to its command. Raises ``ValueError``."""
+    if line.encoding != "base64":
+        raise ValueError(f'the only encoding is "base64", not {quoted(line.encoding)}')
+    data = b64decode(line.val, validate=True)
+    if line.type == "text":
+        command["val"] = data.decode()
+    else:
+        command["encoding"] = line.encoding
+
+
+def _is_utf8(raw: bytes) -> bool:
+    return raw.decode(errors="ignore").encode() == raw
 
 
 def foreign_format(sample: bytes) -> str:

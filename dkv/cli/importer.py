@@ -15,7 +15,6 @@ import math
 import secrets
 import sys
 import time
-from base64 import b64decode
 from codecs import BOM_UTF8
 from collections import deque
 from collections.abc import Iterator
@@ -28,9 +27,9 @@ from typing import Annotated, BinaryIO, Final
 import msgspec
 
 from dkv.cli.commands import TIMEOUT_S, value_limit
-from dkv.cli.import_files import LINE_BYTES_MAX, foreign_format, lines_of
+from dkv.cli.import_files import LINE_BYTES_MAX, command_of, foreign_format, lines_of
 from dkv.cli.slow_requests import CHECK_TIMEOUT_S, SLOW_TIMEOUT_S, wait_while_alive
-from dkv.client.requests import arguments, calls
+from dkv.client.requests import calls
 from dkv.client.requests.calls import Command
 from dkv.client.requests.protocol import Answer
 from dkv.client.sync import Client
@@ -45,7 +44,6 @@ from dkv.errors import (
     UnknownOutcome,
 )
 from dkv.kv.commands import KEY_BYTES_MAX, SYSTEM_PREFIX, VALUE_BYTES_MAX
-from dkv.notation import quoted
 from dkv.runtime.daemon_thread import in_thread
 from dkv.runtime.transfer_window import TransferWindow
 
@@ -83,20 +81,6 @@ SLOWEST_BYTES_PER_S: Final = 2 * BATCH_BYTES_MAX / SLOW_TIMEOUT_S
 """The lowest supported throughput. At this rate, the largest batch uses up the whole timeout of one attempt."""
 
 
-class Line(msgspec.Struct, forbid_unknown_fields=True):
-    """One line of an export, which describes one key. An element of ``items`` in ``GET /v1/kv`` is accepted too.
-
-    ``revision`` is ignored, because it is meaningful only in the cluster that the key came from.
-    """
-
-    key: str
-    val: str
-    ttl: float | None = None
-    revision: int | None = None
-    encoding: str | None = None
-    type: str | None = None
-
-
 class PlainLine(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     """A line without optional fields, and short enough for a node's limits even at four bytes per character."""
 
@@ -104,7 +88,6 @@ class PlainLine(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     val: Annotated[str, msgspec.Meta(max_length=VALUE_BYTES_MAX // 4)]
 
 
-_decode = msgspec.json.Decoder(Line).decode
 _decode_plain = msgspec.json.Decoder(PlainLine).decode
 
 
@@ -209,19 +192,7 @@ class Importer:
         """Convert a line to a set command. Raises ``ValueError``."""
         if len(raw) > LINE_BYTES_MAX:
             raise ValueError(f"it is too long; {value_limit(self._client)}")
-        try:
-            line = _decode(raw)
-            command: Command = {"cmd": "set", "key": line.key, "val": line.val}
-            if line.encoding is not None:
-                _add_encoding(command, line)
-            elif line.type == "bytes":
-                raise ValueError('it has "type": "bytes" but lacks "encoding": "base64", which a binary value requires')
-            if line.ttl is not None:
-                command["ttl"] = arguments.ttl("ttl", line.ttl)
-        except (ValueError, DkvError) as error:  # msgspec's errors, and UnicodeDecodeError
-            why = str(error).rstrip(".") if _is_utf8(raw) else "its encoding is neither UTF-8 nor UTF-16"
-            cut = "" if raw.endswith(b"\n") else "; it has no line break, as if the file had been cut off there"
-            raise ValueError(f"{why}{cut}") from None
+        command = command_of(raw)
         if self._keep_existing:
             command["cas"] = 0
         return command
@@ -255,16 +226,8 @@ class Importer:
         batch.answers = in_thread(lambda: self._ask_timed(batch))
 
     def _find_leader(self, batch: _Batch) -> None:
-        """Make the client find the leader before it sends ``batch``, so that the batch crosses a slow link only once.
-
-        This is done with a small transaction that has the usual timeout, and asks for no values in the reply. It only
-        reads the batch's first key, for which the access token must have rights anyway.
-        """
-        probe = calls.sets_in_txn([{"cmd": "get", "key": batch.commands[0]["key"]}], _new_id())
         try:
-            # An invalid key is reported with its line by the batch itself.
-            with suppress(BadRequest, TooLarge, Forbidden):
-                self._run(batch, probe)
+            find_leader(self._client, batch.commands[0]["key"])
         except DkvError as error:
             error.message = f"{error.message} {self.where_it_stands()}"
             raise
@@ -294,20 +257,12 @@ class Importer:
         return answers
 
     def _run(self, batch: _Batch, call: calls.Call[Answers]) -> Answers:
-        """Run ``call`` for the batch, and retry it for up to ``BUSY_S_MAX`` while the cluster refuses it as busy."""
-        until = time.monotonic() + BUSY_S_MAX
+        """Run ``call`` with the batch's timeout."""
         timeout_s = None
         if batch.has_long_timeout:
             timeout_s = max(SLOW_TIMEOUT_S, self._check_timeout_s)
             call = msgspec.structs.replace(call, backoff_s_max=CHECK_TIMEOUT_S, hedge_s=batch.hedge_s)
-        while True:
-            try:
-                return self._client._run(call, timeout_s=timeout_s)
-            except Busy as refusal:
-                pause_s = refusal.retry_after_s or 1.0
-                if time.monotonic() + pause_s > until:
-                    raise
-            time.sleep(pause_s)
+        return run_while_busy(self._client, call, timeout_s)
 
     def _ask(self, batch: _Batch, commands: list[Command]) -> Answers:
         return self._run(batch, calls.sets(commands, _new_id(), atomic=True))
@@ -383,8 +338,27 @@ class Importer:
         )
 
 
-def _is_utf8(raw: bytes) -> bool:
-    return raw.decode(errors="ignore").encode() == raw
+def run_while_busy(client: Client, call: calls.Call[Answers], timeout_s: float | None = None) -> Answers:
+    """Run ``call``, and retry it for up to ``BUSY_S_MAX`` while the cluster refuses it as busy."""
+    until = time.monotonic() + BUSY_S_MAX
+    while True:
+        try:
+            return client._run(call, timeout_s=timeout_s)
+        except Busy as refusal:
+            pause_s = refusal.retry_after_s or 1.0
+            if time.monotonic() + pause_s > until:
+                raise
+        time.sleep(pause_s)
+
+
+def find_leader(client: Client, key: str) -> None:
+    """Make the client find the leader for a batch that begins with ``key``, so that it crosses a slow link only once.
+
+    This is done with a small transaction that has the usual timeout, and asks for no values in the reply. It only reads
+    the key, for which the access token must have rights anyway.
+    """
+    with suppress(BadRequest, TooLarge, Forbidden):  # The batch itself reports an invalid key.
+        run_while_busy(client, calls.sets_in_txn([{"cmd": "get", "key": key}], _new_id()))
 
 
 def _new_id() -> str:
@@ -428,17 +402,6 @@ def _split(lines: Iterator[bytes], first: int, window: TransferWindow) -> Iterat
         raws.append(raw)
     if raws:
         yield first, raws
-
-
-def _add_encoding(command: Command, line: Line) -> None:
-    """Apply a line's ``encoding`` to its command. Raises ``ValueError``."""
-    if line.encoding != "base64":
-        raise ValueError(f'the only encoding is "base64", not {quoted(line.encoding)}')
-    data = b64decode(line.val, validate=True)
-    if line.type == "text":
-        command["val"] = data.decode()
-    else:
-        command["encoding"] = line.encoding
 
 
 def _may_have_stored(batch: _Batch) -> bool:
