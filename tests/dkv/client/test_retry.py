@@ -13,6 +13,7 @@ from dkv.client.kernel.retry import LIMITED_ATTEMPTS
 from dkv.client.locking import locks
 from dkv.client.requests import calls
 from dkv.client.requests.steps import Done, Failed, Failure, Raise, Send
+from tests.dkv.client.conftest import Answer
 from tests.dkv.client.model import NODES, A, B, C, Run, refusal, reply
 
 DEAD = Failed(Failure.NOT_SENT, "refused")
@@ -87,6 +88,11 @@ def test_a_call_waits_for_a_cluster_that_starts_a_minute_later(call, addresses):
     run.finish()
     assert isinstance(run.traces[0].end, Done)
     assert 60 < run.traces[0].took_s < 62
+
+
+def test_both_clients_wait_for_a_node_that_is_long_in_starting(node, connect):
+    node.script = [Answer(cut_to=0)] * (2 * LIMITED_ATTEMPTS) + node.script
+    assert connect(node.address, timeout=90, retry=Retry(base_s=0.001, max_s=0.001))("get", "k") == "v"
 
 
 NEXT = {A: B, B: C, C: A}
