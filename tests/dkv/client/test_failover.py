@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import math
 import random
+from types import SimpleNamespace
 
 import pytest
 
@@ -13,7 +14,7 @@ from dkv.client.kernel.nodes import Nodes
 from dkv.client.requests.calls import Kind
 from dkv.client.requests.protocol import Reply
 from dkv.client.watches import failover
-from dkv.client.watches.watching import Connect, StreamReader, Watching
+from dkv.client.watches.watching import READ_S_MIN, Connect, IfQuiet, Read, StreamReader, Watching
 
 PINGED = {"content-type": "text/event-stream", "x-dkv-ping": "0.5", "x-dkv-cluster": "c1"}
 ACCEPTED = Reply(200, PINGED, b"")
@@ -44,6 +45,29 @@ class Watched:
 def test_a_watch_opens_a_second_connection_after_three_missed_pings() -> None:
     watched = Watched()
     assert [watched.due_in_s(quiet_s, 9.0) for quiet_s in (0.0, 1.0, 1.5, 5.0)] == [1.5, 0.5, 0.0, 0.0]
+
+
+@pytest.mark.parametrize(
+    ("has_pings", "is_noted", "is_standby_done", "quiet_s", "read"),
+    [
+        (False, False, None, 1.0, Read(3.5, IfQuiet.NOTE_SILENCE)),
+        (False, False, None, 60.0, Read(0.0, IfQuiet.NOTE_SILENCE)),
+        (False, True, None, 5.0, Read(4.0, IfQuiet.GIVE_UP)),
+        (False, True, None, 60.0, Read(READ_S_MIN, IfQuiet.GIVE_UP)),
+        (True, False, None, 1.0, Read(0.5, IfQuiet.OPEN_STANDBY)),
+        (True, False, False, 2.0, Read(failover.CHECK_S, IfQuiet.READ_AGAIN)),
+        (True, False, True, 2.0, Read(0.0, IfQuiet.SETTLE_STANDBY)),
+        (True, False, False, 4.5, Read(0.0, IfQuiet.NOTE_SILENCE)),
+        (True, True, False, 9.0, Read(READ_S_MIN, IfQuiet.GIVE_UP)),
+        (True, True, True, 9.0, Read(0.0, IfQuiet.SETTLE_STANDBY)),
+    ],
+)
+def test_a_watch_waits_for_data_until_its_earliest_timer(has_pings, is_noted, is_standby_done, quiet_s, read) -> None:
+    watched = Watched(headers={"x-dkv-heartbeat": "3", **(PINGED if has_pings else {})})
+    if is_noted:
+        watched.watching.note_silence()
+    standby = None if is_standby_done is None else SimpleNamespace(is_done=is_standby_done)
+    assert watched.watching.next_read(watched.reader, standby, quiet_s, 9.0) == read
 
 
 def test_a_watch_opens_a_second_connection_at_once_if_the_node_reports_no_leader() -> None:
