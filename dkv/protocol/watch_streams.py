@@ -24,6 +24,12 @@ MORE_HEADER: Final = "X-DKV-More"
 that even if the events are relayed from another node.
 """
 
+GOAL_HEADER: Final = "X-DKV-Goal"
+"""A request header with a token. The node sends a heartbeat as soon as the watch has had all changes up to that token.
+
+A mirror waits for that before it shows its keys. Nodes before 0.18 ignore the header, and send their usual heartbeats.
+"""
+
 PING: Final = b":"
 LEADERLESS_PING: Final = b": no leader"
 """The ping that a watch stream sends instead of ``PING`` while the node cannot confirm that it follows a leader."""

@@ -3,6 +3,8 @@
 Clients get a cursor as an opaque ``token`` and send it back. Scans and watches use the same form, so that a watch can
 continue from where a page was read. A cursor has a position for each Raft group. It also has a fingerprint of the
 cluster, because the same positions would mean something else in another cluster.
+
+A client's mirror reads the positions too (``dkv.protocol.positions``), so the first fields must keep their form.
 """
 
 from __future__ import annotations

@@ -286,3 +286,31 @@ def test_watchers_resuming_from_the_same_token_share_cached_encoded_events(
     assert len(cursors) == encoded
     assert [event.key for event in resume(world, "a99").events] == [key for key in keys if key.startswith("a99")]
     assert not resume(world, "a", is_exact=True).events
+
+
+@pytest.mark.parametrize("prefix", ["", "zz"])
+def test_a_watcher_with_a_goal_gets_one_heartbeat_as_soon_as_the_node_has_reached_it(prefix: str) -> None:
+    world = World(1)
+    world.begin(connection := Connection(prefix, Place(1)))
+    world.write()
+    world.watchers.tell_when_at(connection, {1: world.index})
+    while world.watchers.step():
+        pass
+    assert connection.last == token(Place(1))
+    world.settle()
+    assert connection.last == token(Place(world.index))
+    world.check(connection)
+    connection.last = ""
+    world.settle()
+    assert connection.last == ""
+
+
+def test_a_goal_that_is_not_reached_is_dropped() -> None:
+    world = World(1)
+    world.begin(connection := Connection("zz", Place(1)))
+    world.watchers.tell_when_at(connection, {1: 1, 2: 1})
+    world.settle()
+    assert world.watchers.follow()
+    for _ in range(2 * watchers_module.GOAL_BEATS):
+        world.watchers.beat()
+    assert not world.watchers.follow()
