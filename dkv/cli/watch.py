@@ -97,7 +97,11 @@ def _show_json(event: WatchEvent) -> None:
 @contextmanager
 def _reporting_trouble(events: Watch) -> Iterator[None]:
     """Report on standard error when the watch stalls and recovers. Otherwise it would look as if no key changed."""
+    import logging  # Imported late, so that other commands start faster.
+
     ended = threading.Event()
+    logger = logging.getLogger("dkv.client")
+    was_disabled, logger.disabled = logger.disabled, True  # It would report the same outage again.
 
     def report_changes() -> None:
         was_troubled = False
@@ -116,6 +120,7 @@ def _reporting_trouble(events: Watch) -> Iterator[None]:
     finally:
         ended.set()
         thread.join()
+        logger.disabled = was_disabled
 
 
 def _when_reader_leaves(tell: Callable[[], None]) -> None:

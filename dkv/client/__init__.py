@@ -16,6 +16,7 @@ from dkv.client.kernel.retry import Retry
 from dkv.client.locking.ephemeral import AsyncEphemeral, Ephemeral
 from dkv.client.locking.lock_objects import AsyncLock, Election, Lock
 from dkv.client.locking.locks import Holder, LockState, Revocation
+from dkv.client.mirrors.mirror import AsyncMirror, Mirror
 from dkv.client.requests.arguments import ReadLevel
 from dkv.client.requests.protocol import Answer, Overloaded
 from dkv.client.requests.scans import AsyncScan, Item, Scan
@@ -23,7 +24,6 @@ from dkv.client.requests.tokens import TokenInfo
 from dkv.client.requests.txn import Delete, Get, Incr, Set, Txn, TxnResult
 from dkv.client.session import Row
 from dkv.client.sync import Client
-from dkv.client.watches.mirror import AsyncMirror, Mirror
 from dkv.client.watches.watch_sync import Watch
 from dkv.client.watches.watching import WatchEvent
 from dkv.errors import (

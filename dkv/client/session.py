@@ -24,6 +24,7 @@ from dkv.client.kernel.probes import Probes
 from dkv.client.kernel.retry import Retry, limited
 from dkv.client.locking.locks import LockState, read_state
 from dkv.client.locking.releases import ReleaseQueue
+from dkv.client.outages import Health, Outages, Subject
 from dkv.client.requests import arguments, calls, scans
 from dkv.client.requests.arguments import Duration
 from dkv.client.requests.calls import Call, Command, Kind
@@ -34,7 +35,7 @@ from dkv.client.requests.txn import Txn
 from dkv.client.transport.lookups import known_ip_addresses
 from dkv.client.transport.trust import Trust, file_of, tls_for
 from dkv.client.waits import GRACE_S
-from dkv.client.watches.watching import Watching
+from dkv.client.watches.watching import MirrorTerms, Watching
 from dkv.errors import BadArgument, DkvError, MembershipRefused
 from dkv.slots import HOME, slot_of
 
@@ -122,6 +123,7 @@ class Session:
         self.process = process
         self.index = 0
         self.scans = OpenScans()
+        self.outages = Outages(clock)
         self.timeout_s = arguments.timeout("timeout", timeout_s)
         self._level = level
         self._retry = retry or Retry()
@@ -143,6 +145,7 @@ class Session:
     def reset_after_fork(self, pid: int, rng: random.Random) -> None:
         """Give the forked child ``pid`` its own idempotency ids, and its own process number in the history."""
         self.scans = OpenScans()
+        self.outages.reset()
         self._releases = {}
         self._releases_in_threads = {}
         self._rng = rng
@@ -304,13 +307,14 @@ class Session:
         key: str | None = None,
         timeout_s: float = math.inf,
         *,
-        whole_batches: bool = False,
+        mirror: MirrorTerms | None = None,
     ) -> Watching:
         """Return the state machine of a new watch.
 
         A node must accept the watch within both the session's timeout and the watch's own ``timeout_s``.
         """
         now = self._clock()
+        first_s = min(self.timeout_s, timeout_s + GRACE_S)
         return Watching(
             prefix,
             token,
@@ -318,10 +322,11 @@ class Session:
             self._retry,
             self._rng,
             now=now,
-            first_s=min(self.timeout_s, timeout_s + GRACE_S),
+            first_s=max(first_s, 0.0 if mirror is None else mirror.first_s),
             headers=self.access.headers,
             key=key,
-            whole_batches=whole_batches,
+            mirror=mirror,
+            health=Health(self.outages, Subject.WATCH) if mirror is None else mirror.health,
             probes=self.probes,
             new_credentials=self.access.after_refusal,
         )

@@ -46,6 +46,8 @@ class Settings(TypedDict, total=False):
 class Configured(Forkable):
     """The base of both clients, whose constructors take ``Settings``."""
 
+    _clock: Callable[[], float]
+
     @classmethod
     def from_env(cls, **settings: Unpack[Settings]) -> Self:
         """Make a client from the variables that ``dkv`` reads: ``DKV_NODES``, ``DKV_TOKEN_FILE`` and ``DKV_TLS_CA``.
@@ -72,6 +74,13 @@ class Configured(Forkable):
         settings.setdefault("ca", os.environ.get("DKV_TLS_CA") or None)
         make: Callable[..., Self] = cls
         return make(**settings)
+
+    def _unbound(self) -> Self:
+        """Make a client with the same addresses and access, which belongs to no cluster yet."""
+        session = self._session
+        client: Self = _base_of(type(self))(session.nodes.given, session.timeout_s, clock=self._clock, ca=session.tls)
+        client._session.share_access(session)
+        return client
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle the client as its settings, including its access token, plus any attributes that the program has set

@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from dkv.client.logs import log_warning
 from dkv.client.open_waits import Waits
 from dkv.client.requests import arguments, calls
 from dkv.client.requests.arguments import Duration
@@ -60,12 +61,6 @@ def is_outage(error: DkvError) -> bool:
     if isinstance(error, UnknownOutcome | InternalError):  # The latter is also a proxy's page that no node answers.
         return not isinstance(error.__cause__, Garbage)
     return error.retryable and not isinstance(error, WrongCluster)
-
-
-def log_warning(sentence: str) -> None:
-    import logging  # Imported late: it is rarely needed, and adds a tenth to a command's start-up time.
-
-    logging.getLogger("dkv.client").warning("%s", sentence)
 
 
 class Waiting:

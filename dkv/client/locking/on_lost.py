@@ -6,7 +6,7 @@ import inspect
 from collections.abc import Callable
 from functools import partial
 
-from dkv.client.waits import log_warning
+from dkv.client.logs import log_warning
 from dkv.errors import BadArgument
 
 OnLost = Callable[[], object]

@@ -10,6 +10,7 @@ type takes microseconds.
 from __future__ import annotations
 
 import math
+import os
 from base64 import b64encode
 from collections.abc import Callable, Mapping
 from datetime import timedelta
@@ -53,6 +54,14 @@ def text(name: str, value: object) -> str:
     if isinstance(value, bytes | bytearray | memoryview):
         advice = "decode them"
     raise BadArgument(f"{name} is {_kind(value)}, but must be text: {advice}. Nothing was sent.")
+
+
+def file_path(name: str, value: object) -> str:
+    """Return the absolute path that ``value`` names, with links resolved, or raise ``BadArgument``."""
+    path = os.fspath(value) if isinstance(value, os.PathLike) else value
+    if not isinstance(path, str) or not path or "\0" in path:
+        raise BadArgument(f"{name} is {_shown(value)}, but must be the path of a file. Nothing was sent.")
+    return os.path.realpath(os.path.expanduser(path))
 
 
 def value_of(name: str, value: object) -> tuple[str, str | None]:

@@ -40,6 +40,9 @@ class Lease:
         yield calls.renew(self.name, 1.0, cas=None, id=""), 1.0
         self.renewals += 1
 
+    def report(self, now, error):
+        pass
+
     def next_at(self, now, error):
         return now + 0.01
 

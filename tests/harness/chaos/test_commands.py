@@ -16,7 +16,7 @@ from dkv_harness.experiment import command
 from dkv_harness.experiment.files import load_manifest
 from dkv_harness.history.records import Validity
 
-from dkv.client.waits import log_warning
+from dkv.client.logs import log_warning
 from tests.harness.chaos.runs import MANIFEST, executed, planned
 
 PROGRESS = Progress(
