@@ -6,12 +6,15 @@ import queue
 import re
 import shlex
 import shutil
+import signal
+import socket
 import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from pathlib import Path
+from urllib.request import ProxyHandler, build_opener
 
 import psutil
 import pytest
@@ -22,6 +25,7 @@ from tests.system.processes import PATIENCE_S, Process, eventually
 pytestmark = pytest.mark.slow
 
 OPENING, *RECIPES = (Path(__file__).parents[3] / "dkv" / "docs" / "recipes.md").read_text().split("\n## ")
+WEB_SERVER = RECIPES.pop(next(at for at, recipe in enumerate(RECIPES) if recipe.startswith("Flags in a web")))
 CODE = re.compile(r"^```(\w+)\n(.*?)^```", re.MULTILINE | re.DOTALL)
 
 
@@ -92,6 +96,53 @@ def test_the_settings_recipe_reloads_after_an_outage_and_can_be_stopped_during_o
         client.set("k", "new")
         assert values.get(timeout=PATIENCE_S) == {"k": "new"}
         node.end()
+
+
+@contextmanager
+def gunicorn(folder, address):
+    """Yields a function that returns the answers of the recipe's workers, each asked while the others are stopped."""
+    command = shlex.split(re.search(r"`(gunicorn .*?)`", WEB_SERVER)[1])
+    environment = {**os.environ, "DKV_NODES": address, "HOME": str(folder)}
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        url = f"http://127.0.0.1:{listener.getsockname()[1]}/"
+        command = [sys.executable, "-m", *command, "--bind", f"fd://{listener.fileno()}", "--timeout", "0"]
+        server = psutil.Popen(command, cwd=folder, env=environment, pass_fds=[listener.fileno()], process_group=0)
+
+    def answers():
+        workers, found = server.children(), set()
+        for asked in workers:
+            others = [worker for worker in workers if worker is not asked]
+            for worker in others:
+                worker.suspend()
+            eventually(lambda others=others: {worker.status() for worker in others}, {psutil.STATUS_STOPPED})
+            with build_opener(ProxyHandler({})).open(url, timeout=PATIENCE_S) as reply:
+                found.add(reply.read().decode())
+            for worker in others:
+                worker.resume()
+        return found
+
+    try:
+        eventually(lambda: len(server.children()), 4)
+        yield answers
+    finally:
+        os.killpg(server.pid, signal.SIGKILL)
+        server.wait()
+
+
+def test_the_web_server_recipe_serves_new_flags_in_every_worker_and_starts_during_an_outage(start, tmp_path):
+    node = start("n1")
+    address = node.ready["rest"]
+    (tmp_path / "app.py").write_text(CODE.search(WEB_SERVER)[2])
+    with gunicorn(tmp_path, address) as answers:
+        assert answers() == {"The banner is off."}
+        node.put("flags/banner", "on")
+        eventually(answers, {"The banner is on."})
+        eventually(lambda: b"flags/banner" in (tmp_path / "flags.cache").read_bytes(), True)
+    node.end()
+    with gunicorn(tmp_path, address) as answers:
+        assert answers() == {"The banner is on."}
+        start("n1", rest=address).put("flags/banner", "blue")
+        eventually(answers, {"The banner is blue."})
 
 
 @pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
