@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from dkv.cli.commands import Options
-from dkv.client import Client, Retry
+from dkv.client import Client, Retry, Unreachable
 from dkv.client.kernel.retry import LIMITED_ATTEMPTS
 from dkv.client.locking import locks
 from dkv.client.requests import calls
@@ -35,7 +35,12 @@ def in_outage(client, call, timeout_s):
 
 
 def client(timeout_s, retry=None):
-    return Client(NODES, timeout_s, retry=retry, rng=random.Random(1))
+    return Client(NODES, timeout_s, retry=retry, rng=random.Random(1), clock=lambda: 0.0)
+
+
+def test_a_call_ends_under_a_frozen_clock(connect, dead_address):
+    with pytest.raises(Unreachable):
+        connect(dead_address, clock=lambda: 0.0, retry=Retry(base_s=0.001, max_s=0.001))("get", "k")
 
 
 @pytest.mark.parametrize("call", [GET, SET, calls.leader(), calls.transfer(None), calls.wait("k", {}, 0)])
