@@ -22,8 +22,10 @@ from dkv.client.kernel.latencies import Latencies
 from dkv.client.kernel.nodes import Nodes, parse_address, parse_addresses
 from dkv.client.kernel.probes import Probes
 from dkv.client.kernel.retry import Retry, limited
+from dkv.client.locking.ephemeral import Owner
 from dkv.client.locking.locks import LockState, read_state
 from dkv.client.locking.releases import ReleaseQueue
+from dkv.client.locking.renewals import Renewals
 from dkv.client.outages import Health, Outages, Subject
 from dkv.client.requests import arguments, calls, scans
 from dkv.client.requests.arguments import Duration
@@ -330,6 +332,10 @@ class Session:
             probes=self.probes,
             new_credentials=self.access.after_refusal,
         )
+
+    def key_owner(self, renewals: Renewals) -> Owner:
+        """Return what an ephemeral key needs of this client."""
+        return Owner(self.timeout_s, self.access, self.outages, renewals)
 
     def recording(self, call: Call[Any]) -> Recording | None:
         """Return the context manager that records ``call`` in the history, or None if the call is not to be

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, Self, TypedDict, Unpack
 
 from dkv.client.access import read_token
-from dkv.client.forks import Forkable
+from dkv.client.forkable import Forkable
 from dkv.client.kernel.nodes import parse_addresses
 from dkv.client.session import process_in
 from dkv.errors import BadArgument
