@@ -26,7 +26,7 @@ from dkv.raft.storage.closed_replicas import ClosedReplicas
 from dkv.raft.storage.directory_lock import LOCK
 from dkv.raft.storage.log_database import DATABASE
 from dkv.raft.storage.log_files import JOURNAL, SEGMENT
-from dkv.raft.storage.salvage import Copy, choose, unknown_log
+from dkv.raft.storage.salvage import Copy, choose, unknown_log, without_leftovers
 from dkv.raft.storage.storage import LOG_NAMES
 from dkv.runtime.files import OS_FILES, Files
 from dkv.slots import HOME
@@ -175,7 +175,8 @@ def _read(directory: Path, source: Path, files: Files, progress: Progress, unloc
     found = [*log.damage, *([f"its node has recorded that {verdict}"] if verdict else [])]
     seen = {group: remains.state.last_index for group, remains in log.logs.items()}
     whole: dict[GroupId, list[CheckpointHeader]] = {}
-    for (group, index), header in headers.items():
+    newest: dict[GroupId, CheckpointHeader | None] = {}
+    for (group, index), header in sorted(headers.items()):
         path = source / f"checkpoint-{group}-{index}"
         if header is not None and header.cluster != identity.cluster:
             found.append(f"{path.name} belongs to another cluster")
@@ -183,9 +184,12 @@ def _read(directory: Path, source: Path, files: Files, progress: Progress, unloc
             seen[group] = max(seen.get(group, 0), index)
             if header is not None and _is_whole(path, files, progress):
                 whole.setdefault(group, []).append(header)
+                newest[group] = header
             else:
+                newest[group] = None
                 found.append(f"{path.name} is damaged")
-    copies = {group: Copy(log.logs.get(group) or unknown_log({}), whole.get(group, [])) for group in sorted(seen)}
+    logs = {group: without_leftovers(remains, newest.get(group)) for group, remains in log.logs.items()}
+    copies = {group: Copy(logs.get(group) or unknown_log({}), whole.get(group, [])) for group in sorted(seen)}
     if HOME not in copies and not found:
         raise StartupError(_never_a_member(directory))
     closed_replicas = ClosedReplicas(source, files)

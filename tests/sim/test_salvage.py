@@ -19,6 +19,10 @@ def test_a_restore_from_damaged_files_gives_a_valid_history_and_reports_missing_
     assert outcomes.keys() == {"whole", "entries missing", "end in doubt", "refused"}
 
 
+def test_rows_that_a_snapshot_has_replaced_are_not_restored_from_a_log_without_its_state_row() -> None:
+    assert Trial(471).run() == "end in doubt"
+
+
 @pytest.mark.slow
 @pytest.mark.plain
 @pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.name)

@@ -11,7 +11,7 @@ missing.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from dkv.raft.configuration import fold
@@ -25,11 +25,15 @@ class LogRemains:
     ``state`` is the log's last readable metadata. ``entries`` are consistent with it: each entry was either in the log
     when that metadata was written, or had been committed and trimmed earlier. ``is_end_proven`` is true if the log
     certainly had no later changes. Otherwise later changes may be lost.
+
+    Without ``has_state``, the metadata is lost and ``state`` is a guess. ``entries`` may then include rows that awaited
+    deletion, so they must pass ``without_leftovers``.
     """
 
     state: GroupState
     entries: Mapping[int, Entry]
     is_end_proven: bool
+    has_state: bool = True
 
     @property
     def commit_index(self) -> int:
@@ -81,7 +85,20 @@ def commit_index_of(state: GroupState) -> int:
 def unknown_log(entries: Mapping[int, Entry]) -> LogRemains:
     """Return the remains of a log whose metadata is lost, so that none of its entries is known to be committed."""
     last = entries[max(entries)] if entries else GENESIS[-1]
-    return LogRemains(GroupState(last.term, None, 0, (), GENESIS[0].index, last.index), entries, False)
+    state = GroupState(last.term, None, 0, (), GENESIS[0].index, last.index)
+    return LogRemains(state, entries, is_end_proven=False, has_state=False)
+
+
+def without_leftovers(log: LogRemains, checkpoint: CheckpointHeader | None) -> LogRemains:
+    """Drop the entries that a snapshot may have replaced, if the log's metadata is lost.
+
+    Only the metadata tells such entries from those that the snapshot began with. All of them precede the node's newest
+    ``checkpoint``, which is None if it is missing or damaged. No entry can be trusted then.
+    """
+    if log.has_state:
+        return log
+    first_index = log.state.last_index + 1 if checkpoint is None else checkpoint.last.index
+    return replace(log, entries={index: entry for index, entry in log.entries.items() if index >= first_index})
 
 
 def ranked(copies: Sequence[Copy]) -> list[int]:

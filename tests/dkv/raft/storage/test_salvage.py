@@ -69,6 +69,16 @@ def test_only_a_majority_of_intact_logs_compensates_for_a_log_with_a_lost_end(vo
     assert salvage.is_outvoted(voters, proven) == wanted
 
 
+@pytest.mark.parametrize(
+    ("checkpoint", "terms", "missing"), [(None, "", [2, 3, 4, 5, 6]), ((5, 2), "2", []), ((6, 2), "", [])]
+)
+def test_a_log_without_metadata_is_used_only_after_an_intact_checkpoint(checkpoint, terms, missing):
+    log, checkpoints = copy("11222", checkpoint=checkpoint)
+    log = salvage.without_leftovers(salvage.unknown_log(log.entries), next(iter(checkpoints), None))
+    choice = salvage.choose([Copy(log, checkpoints)])
+    assert (choice.entries, list(choice.missing)) == (entries_of(terms, 6), missing)
+
+
 def state(term, commit, last, first=0):
     return GroupState(term, None, commit, ("a",), first, last)
 
