@@ -89,6 +89,29 @@ def read_token(flag: str, path: Path) -> str:
     return token
 
 
+def may_differ(configured: Path, other: Path) -> bool:
+    """Return whether using the file ``other`` instead of ``configured`` may give a node other credentials.
+
+    Encodings and white space do not count. A file that is unreadable may differ, and so may a pipe, which can be read
+    only once. If ``configured`` does not exist, there is nothing to differ from.
+    """
+    try:
+        configured.stat()
+    except FileNotFoundError:
+        return False
+    except OSError:
+        return True
+    try:
+        if configured.samefile(other):
+            return False
+        if not (configured.is_file() and other.is_file()):
+            return True
+        first, second = (decode_text(path.read_bytes(), errors="replace").split() for path in (configured, other))
+    except OSError:
+        return True
+    return first != second
+
+
 def read_bytes(flag: str, path: Path) -> bytes:
     try:
         return path.read_bytes()

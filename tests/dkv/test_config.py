@@ -1,6 +1,8 @@
 """Settings: precedence, parsing, and the sentences of refusal."""
 
+import os
 from pathlib import Path
+from typing import Any
 
 import pytest
 from click.testing import CliRunner
@@ -27,6 +29,39 @@ def test_settings_take_precedence_in_the_order_flag_environment_file_default(tmp
     config = load({"id": "flag", "rest": None, "join": ()}, environ)
     assert (config.id, config.rest.port, config.raft.port) == ("flag", 3, 2)
     assert (config.on_follower, config.data_dir, config.log_level) == ("forward", Path("/e"), "info")
+
+
+@pytest.fixture(params=["token_file", "tls_ca"])
+def shared_setting(request: pytest.FixtureRequest, tmp_path: Path) -> tuple[str, dict[str, Any]]:
+    """A setting that clients read too, and flags with a configuration file in which it names ``nodes``."""
+    (tmp_path / "nodes").write_text("a-root-token-of-sufficient-length\n")
+    (tmp_path / "dkv.toml").write_text(f'{request.param} = "{tmp_path / "nodes"}"\n')
+    tls = {"tls_cert": "/cert", "tls_key": "/key"} if request.param == "tls_ca" else {}
+    return request.param, {**LEAST, **tls, "config": tmp_path / "dkv.toml"}
+
+
+@pytest.mark.parametrize("is_pipe", [False, True])
+def test_a_variable_that_clients_read_may_not_contradict_the_configuration_file(
+    shared_setting: tuple[str, dict[str, Any]], tmp_path: Path, is_pipe: bool
+) -> None:
+    name, flags = shared_setting
+    clients = tmp_path / "clients"
+    os.mkfifo(clients) if is_pipe else clients.write_text("the-token-of-a-service\n")
+    environ = {f"DKV_{name.upper()}": str(clients)}
+    with pytest.raises(StartupError, match=f"but DKV_{name.upper()} names .*clients.* unset it"):
+        load(flags, environ)
+    assert getattr(load({**flags, name: "/flag"}, environ), name) == Path("/flag")
+    assert getattr(load({**flags, "config": None}, environ), name) == clients
+    (tmp_path / "nodes").unlink()
+    assert getattr(load(flags, environ), name) == clients
+
+
+def test_a_variable_that_clients_read_may_name_a_copy_of_the_configured_file(
+    shared_setting: tuple[str, dict[str, Any]], tmp_path: Path
+) -> None:
+    name, flags = shared_setting
+    (tmp_path / "copy").write_text("a-root-token-of-sufficient-length\r\n", "utf-16")
+    assert getattr(load(flags, {f"DKV_{name.upper()}": str(tmp_path / "copy")}), name) == tmp_path / "copy"
 
 
 @pytest.mark.parametrize(
