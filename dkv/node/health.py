@@ -177,12 +177,13 @@ def left_behind(name: str, moved_to: str) -> Trouble:
     """Return the health problem for a process that runs on an old copy of another node's data directory.
 
     The real node has moved to the address ``moved_to`` since the copy was made. This is the only problem that such a
-    process reports.
+    process reports. It cannot tell whether the cluster has a majority, so it never advises discarding the directory.
     """
     text = (
         f"this process runs on a copy of the data directory from before {name} moved to {moved_to}. It may lack "
-        f"acknowledged writes, so it serves nothing. Stop it, and never start the copy again. Start {name} on the "
-        f"directory that it used last; if that is lost, start {name} with --join and an empty --data-dir"
+        f"acknowledged writes, so it serves nothing. Stop it, keep this directory, and start {name} on the directory "
+        f"that it used last. If that is lost, start all other members: if they have a majority without {name}, add a "
+        "new node in its place, and otherwise use dkv recover"
     )
     return Trouble("duplicate", text, "started")
 

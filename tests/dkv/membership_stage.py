@@ -11,7 +11,7 @@ from dkv.cluster.autopilot import Autopilot, Picture
 from dkv.cluster.autopilot_runner import AutopilotRunner
 from dkv.cluster.discovery import MOVES_TAG, tags_of
 from dkv.cluster.membership import Membership
-from dkv.cluster.moves import new_moves
+from dkv.cluster.moves import Moves
 from dkv.directory import JoinRequest, MemberInfo
 from dkv.errors import NotReady, Unimplemented
 from dkv.gossip.agent.views import MemberView
@@ -147,7 +147,7 @@ class Cluster:
             clock=inside.clock,
             call=self.call,
             remember=self.remember,
-            moves=new_moves(inside.directory.me),
+            moves=Moves(inside.directory.me, {}),
             record_not_alone=record_not_alone,
         )
 

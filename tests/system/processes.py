@@ -58,16 +58,17 @@ class Process:
         """``ready`` is that line then, which has ``rest`` too."""
         return self._wait_event("damaged")
 
-    def wait_duplicate(self) -> Process:
-        return self._wait_event("duplicate")
+    def wait_duplicate(self, *, after_ready: bool = False) -> Process:
+        """``after_ready``: it may report that it is ready before its peers have told it that it is a copy."""
+        return self._wait_event("duplicate", *["ready"] * after_ready)
 
-    def _wait_event(self, event: str) -> Process:
+    def _wait_event(self, event: str, *skipped: str) -> Process:
         assert self.child.stdout is not None
         line = self.child.stdout.readline()
         assert line, f"{self.name} ended with {self.child.wait()}:\n{self.output()[-3000:]}"
         self.ready = json.loads(line)
-        if self.ready["event"] == "fault_port":
-            return self._wait_event(event)
+        if self.ready["event"] in ("fault_port", *skipped):
+            return self._wait_event(event, *skipped)
         assert self.ready["event"] == event, self.ready
         return self
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import dkv
 from dkv.cluster.identity import Identity
-from dkv.cluster.moves import new_moves
+from dkv.cluster.moves import Moves
 from dkv.directory import Directory, MemberInfo, name_in
 from dkv.errors import Unreachable
 from dkv.kv.state_machine import KeyValue
@@ -121,7 +121,7 @@ class Process:
         identity = Identity(cluster=CLUSTER, name=name_in(self.me), identity=self.me, founder=world.founders[0])
         directory = Directory(member_of(self.me), self._hints())
         self.components = parts = await self._wiring().assemble(
-            self.storage, identity, directory, new_moves(directory.me)
+            self.storage, identity, directory, Moves(directory.me, {})
         )
         self.host, self.home, self.store = parts.host, parts.replica, parts.store
         self.sharding, self.feed = parts.sharding, parts.feed
