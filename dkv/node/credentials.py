@@ -14,6 +14,7 @@ from typing import Final
 from dkv.api.guard import Policy
 from dkv.config import Config
 from dkv.errors import StartupError
+from dkv.node.root_tokens import RootTokens, load_limited
 from dkv.protocol.auth import root_tokens_in
 from dkv.runtime.certificates import Certificates, explain
 
@@ -80,7 +81,7 @@ class Credentials:
 
     def __init__(self, config: Config) -> None:
         self.certificates: Certificates | None = None
-        self._root_tokens: tuple[str, ...] = ()
+        self.root_tokens = RootTokens({} if config.token_file is None else load_limited(config.data_dir))
         self._tls: Renewal | None = None
         self._tokens: Renewal | None = None
         self._is_asked = asyncio.Event()
@@ -94,7 +95,10 @@ class Credentials:
             else:  # A pipe can be read only once.
                 self._load_tokens(path)
         self.policy = Policy(
-            root_tokens=lambda: self._root_tokens,
+            root_tokens=tuple if path is None else self.root_tokens.current,
+            unconfirmed=self.root_tokens.unconfirmed,
+            confirm=self.root_tokens.confirm,
+            has_token_file=path is not None,
             allows_anonymous=config.anonymous == "allow",
             allows_plain_http=config.plain_http == "allow",
             guards_probes=config.probes == "token",
@@ -156,7 +160,7 @@ class Credentials:
 
     def _load_tokens(self, path: Path) -> None:
         try:
-            self._root_tokens = root_tokens_in(_read(path))
+            self.root_tokens.listed = root_tokens_in(_read(path))
         except (OSError, ValueError) as error:
             raise StartupError(f"--token-file {path}: {explain(error)}.") from None
 

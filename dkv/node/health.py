@@ -13,6 +13,7 @@ import msgspec
 
 from dkv.directory import name_in
 from dkv.leadership.slowness import Slowness
+from dkv.node.root_tokens import why_not_root
 from dkv.raft.status import Role
 from dkv.raft.storage.space import REFUSALS, Room
 from dkv.runtime.memory import format_size
@@ -59,6 +60,7 @@ CODES: Final = (
     "certificate_expiring",
     "certificate_unusable",
     "certificate_lost_host",
+    "token_not_root",
     "falling_behind",
     "snapshot",
     "disk_slow",
@@ -148,6 +150,8 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
     loses_log_lines: bool = False
     memory: Memory | None = None
     certificate: Certificate | None = None
+    limited_tokens: Sequence[str] = ()
+    """The names of the access tokens without admin rights that are in the node's token file."""
     groups: Sequence[GroupFigures] = ()
     dissenters: Mapping[int, Collection[str]] = msgspec.field(default_factory=dict)
     """For each group, the members whose digest (state hash) differs from this node's at the same log index."""
@@ -222,6 +226,8 @@ def _troubles(node: Condition) -> Iterator[Trouble]:
         yield from _memory_troubles(node.name, node.memory)
     if node.certificate is not None:
         yield from _certificate_troubles(node.name, node.certificate)
+    if node.limited_tokens:
+        yield Trouble("token_not_root", why_not_root(node.name, " and ".join(node.limited_tokens)))
     if node.stragglers:
         names = ", ".join(sorted(map(name_in, node.stragglers)))
         cause = "the link or the follower is too slow for the write throughput"

@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from dkv.errors import BadRequest, Forbidden
+from dkv.errors import BadRequest, Forbidden, NoLeader
 
 ROW_PREFIX: Final = "\0token/"
 """The key prefix of the system rows (dkv's own keys in the replicated state) that hold tokens."""
@@ -93,7 +93,23 @@ class Grant:
         )
 
 
+class _ReadsOnlyForNow(Grant):
+    __slots__ = ()
+
+    def check_write(self, key: str) -> None:
+        raise NoLeader(
+            "This node has had no leader since it read its token file, so it cannot write. Nothing was done; try "
+            "another node, or retry shortly.",
+            retry_after_s=0.1,
+        )
+
+
 ROOT: Final = Grant("root", Rights(admin=True))
+UNCONFIRMED_ROOT: Final[Grant] = _ReadsOnlyForNow(ROOT.name, Rights(read=("",)))
+"""The rights of a token in a node's token file, until the node has confirmed that it is not a client's access token.
+
+It allows what works without a leader.
+"""
 ANYBODY: Final = Grant("anonymous", Rights(admin=True))
 """Full access rights, which are given to a request that does not need an access token."""
 NOBODY: Final = Grant("nobody", Rights())

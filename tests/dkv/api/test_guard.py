@@ -15,6 +15,7 @@ from dkv.errors import BadRequest, LeaderHint, NoLeader, NotLeader
 from dkv.kv import features
 from dkv.kv.commands import Command, Op
 from dkv.kv.state_machine import KeyValue
+from dkv.node.root_tokens import RootTokens
 from dkv.protocol.auth import hash_of
 from tests.dkv.api.conftest import FakeStore
 from tests.dkv.api.followers import standing_clock
@@ -215,6 +216,41 @@ async def test_a_lagging_node_catches_up_before_it_accepts_or_refuses_an_access_
         behind.store.machine = states[not was_revoked]
         behind.store.gate.set()
         assert (await asked).status in ((401,) if was_revoked else (200, 404))
+
+
+def policy_of_file(token, store):
+    """The policy of a node that has just read ``token`` from its token file."""
+    tokens = RootTokens({})
+    tokens.listed = (token,)
+    tokens.attach(store.system, tuple, lambda content: None)
+    return Policy(
+        root_tokens=tokens.current, unconfirmed=tokens.unconfirmed, confirm=tokens.confirm, has_token_file=True
+    )
+
+
+@pytest.mark.parametrize("asked", [("PUT", "/v1/kv/a", "v"), ("PUT", "/v1/locks/a?id=a&ttl=9"), ("GET", "/v1/tokens")])
+@pytest.mark.parametrize("is_root", [False, True])
+async def test_a_lagging_node_catches_up_before_the_token_in_its_file_may_write_or_manage(start_edge, asked, is_root):
+    async with start_edge(policy=policy()) as leader:
+        token = (await leader.ask("PUT", "/v1/tokens/web", {"read": ["r/"]}, **ROOT)).body["token"]
+    token = ROOTS[0] if is_root else token
+    store = FakeStore(gate=asyncio.Event())
+    async with start_edge(store, policy=policy_of_file(token, store)) as behind:
+        answer = asyncio.ensure_future(behind.ask(*asked, Authorization=f"Bearer {token}"))
+        await store.entered.wait()
+        store.machine, store.index = leader.store.machine, leader.store.index
+        store.gate.set()
+        assert (await answer).status == (200 if is_root else 403)
+
+
+async def test_without_a_leader_a_new_root_token_reads_and_its_writes_may_be_retried(start_edge):
+    store = FakeStore(leader=None)
+    async with start_edge(store, policy=policy_of_file(ROOTS[0], store)) as edge:
+        assert (await edge.ask("GET", "/v1/kv/a?level=none", **ROOT)).status == 404
+        assert (await edge.ask("POST", "/?level=none", {"cmd": "get", "key": "a"}, **ROOT)).status in (200, 404)
+        assert (await edge.ask("PUT", "/v1/kv/a", "v", **ROOT)).body["retryable"]
+        assert [read["level"] for read in store.reads] == ["none", "none"]
+        assert store.writes == []
 
 
 @pytest.mark.parametrize("path", ["/", "/v1/txn"])

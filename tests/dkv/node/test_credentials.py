@@ -75,7 +75,7 @@ def test_root_tokens_are_reloaded_and_an_invalid_file_keeps_the_previous_tokens(
     for text, tokens in [("", (OLD,)), (f"{NEW}\n\n {OLD}", (NEW, OLD)), (NEW, (NEW,)), ("short", (NEW,))]:
         path.write_text(text, encoding)
         credentials.reload()
-        assert credentials.policy.root_tokens() == tokens
+        assert credentials.policy.root_tokens() == list(tokens)
     with pytest.raises(StartupError, match="dkv token generate"):
         Credentials(config)
 

@@ -48,6 +48,7 @@ DAY_S = 86_400
         ({"certificate": Certificate(3600, DAY_S)}, "certificate_expiring", None, "n1's certificate"),
         ({"certificate": Certificate(-1, DAY_S)}, "certificate_expired", None, "n1's certificate"),
         ({"certificate": Certificate(DAY_S, DAY_S, "", "db1")}, "certificate_lost_host", None, "n1's new certificate"),
+        ({"limited_tokens": ["web"]}, "token_not_root", None, "n1 has a client's access token, web, in its token file"),
         ({"certificate": Certificate(DAY_S, DAY_S, "no key.")}, "certificate_unusable", None, "n1 keeps its old"),
     ],
 )
