@@ -55,7 +55,7 @@ def play(requests: int) -> dict:
     from dkv_harness.load.events.event_run import FOLD_PERIOD_S
     from dkv_harness.load.pages import results
     from dkv_harness.load.verdict.judging import Happened, judge
-    from dkv_harness.results.event_costs import EventWindow
+    from dkv_harness.results.event_result import EventWindow
     from tests.loadtests.pages.outcomes import outcome
     from tests.loadtests.verdict.plans import plan_of
 

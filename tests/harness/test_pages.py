@@ -16,7 +16,9 @@ from dkv_harness.live.timeline import Timeline as Watched
 from dkv_harness.load.counters.timeline import Condition, Span, Usage
 from dkv_harness.load.pages import chart, results
 from dkv_harness.report import fields, files, theme
-from dkv_harness.results.event_costs import EventWindow, Request, costs
+from dkv_harness.results.event_costs import costs
+from dkv_harness.results.event_result import EventWindow
+from dkv_harness.results.request_log import Request
 from dkv_harness.runtime.node_names import sides
 from dkv_harness.survey.survey import State
 

@@ -18,7 +18,7 @@ from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.verdict.failures import Disturbances
 from dkv_harness.load.verdict.judging import Happened, judge
 from dkv_harness.load.verdict.verdict import Verdict
-from dkv_harness.results.event_costs import EventWindow
+from dkv_harness.results.event_result import EventWindow
 
 EVENT_S = 3.0
 END_S = 10.0

@@ -36,13 +36,13 @@ from dkv_harness.results.changes import (
     FAILED_UNIT,
     MATTERS,
     RATE_UNIT,
-    STALL_MARGIN_MS,
     TOO_NOISY,
     Change,
     Thresholds,
     quantity_of,
     verdict_text,
 )
+from dkv_harness.results.event_result import COLUMNS, RECOVERY, WINDOW_END
 from dkv_harness.results.measurements import (
     CGROUP,
     CPU_LIMITER,
@@ -70,19 +70,6 @@ EVENT = "event "
 FAILOVER, likewise, is the prefix of the names of the failover measurements.
 """
 GUARANTEES = "broken guarantees"
-RECOVERY = "recovery_ms"
-RECOVERY_UNIT = "ms to recover"
-EVENT_FIGURES = {
-    "stall_ms": ("ms stall", STALL_MARGIN_MS),
-    "slow_per_cent": ("% slow", 10.0),
-    RECOVERY: (RECOVERY_UNIT, 2_000.0),
-}
-"""Maps each compared result of an event, such as ``kill leader``, to its unit and its margin.
-
-An event happens once per round, so there is no confidence interval. Two values differ if one is more than EVENT_FACTOR
-times the other and also exceeds it by the margin. The margins allow for a busy machine, whose pauses make a few per
-cent of the requests slow. One such pause postpones a recovery by up to two seconds, which is that margin.
-"""
 CLOSE_RECOVERY_DEFINITIONS = {3, 4}
 """The two versions of the definition of recovery time that dkv 0.15 and 0.16 use.
 
@@ -100,8 +87,6 @@ USAGE = {"cpu": ("% CPU", 100), "memory_bytes": ("MiB", 2**-20)}
 Each key is a field of the node's profile. Its value is the displayed unit, and the factor that converts to that unit.
 """
 OUR_SYSTEMS = (OURS, wording.ASYNC_CLIENT, wording.CLIENT)
-ROW_END = "to_s"
-"""The field of an event's row that has its end. Since 0.17 (definition 2), a row lasts while its disturbance does."""
 LENGTHENED_S_MIN = 1.0
 """Rows of one event differ by this much anyway, because its command does not always take the same time."""
 
@@ -202,7 +187,7 @@ def _side_by_side(a: Recording, b: Recording, rng: Random, thresholds: Threshold
         b,
         samples=tuple(msgspec.structs.replace(each, system=first) for each in b.samples),
         figures=tuple(msgspec.structs.replace(each, system=first) for each in b.figures),
-        events=tuple(msgspec.structs.replace(each, system=first) for each in b.events),
+        events=tuple(replace(each, system=first) for each in b.events),
     )
     paired = compare(a, as_first, rng, thresholds).rows
     both = f"{first} → {second}"
@@ -230,7 +215,7 @@ def _stalls_by_name(a: Recording, b: Recording) -> Iterator[ComparedRow]:
     for number, (before, after) in enumerate(zip(a.results[0].events, b.results[0].events, strict=False), 1):
         stalls_ms = before.stalls_by_name_ms, after.stalls_by_name_ms
         for name in stalls_by_name.shown_names(stalls_ms) if before.command == after.command else ():
-            if name in before.stalls_ms and name in after.stalls_ms:
+            if name in stalls_ms[0] and name in stalls_ms[1]:
                 what = f"{EVENT}{number}, {before.command}: {name}"
                 values = stalls_ms[0][name], stalls_ms[1][name]
                 yield ComparedRow(what, "", "ms stall", *values, NO_INTERVAL, "", None, None, Change.SHOWN, name=name)
@@ -427,7 +412,7 @@ def _undecided(a: Recording, b: Recording, rows: Sequence[ComparedRow], threshol
     if _have_alike_limits(a, b) is False:
         return "the searches for the limit differ, or one did not end"
     if _have_close_recovery_definitions(a, b):
-        rows = [row for row in rows if row.unit != RECOVERY_UNIT]
+        rows = [row for row in rows if RECOVERY.compared and row.unit != RECOVERY.compared.unit]
     if redefined := {row.unit if row.what in events else row.what for row in rows if row.verdict is Change.REDEFINED}:
         return (
             f"the runs' versions of dkv define these differently: {', '.join(sorted(redefined))}. Repeat the older run"
@@ -641,7 +626,9 @@ def _limits(a: Recording, b: Recording, thresholds: Thresholds) -> Iterator[Comp
             verdict = Change.FASTER if ratio > 1 else Change.SLOWER
         elif not 1 / LIMIT_GAP <= ratio <= LIMIT_GAP:
             verdict = changes.slight(ratio, more_is_better=True)
-        if _is_redefined(HIGHEST_RATE, [a.manifest, b.manifest]) or not _have_alike_limits(a, b):
+        if _is_redefined(HIGHEST_RATE, [run.manifest.get(DEFINITIONS, {}) for run in (a, b)]) or not _have_alike_limits(
+            a, b
+        ):
             verdict = Change.REDEFINED
         what = figure_label(FigureKey(before.name, before.nodes, before.keys, before.unit))
         row = ComparedRow(
@@ -651,16 +638,18 @@ def _limits(a: Recording, b: Recording, thresholds: Thresholds) -> Iterator[Comp
 
 
 def _is_redefined(figure: str, records: Sequence[Mapping[str, Any]]) -> bool:
-    """Whether ``records`` (manifests or rows of events) use different definitions of the measurement ``figure``."""
+    """Whether ``records``, the ``definitions`` of manifests or events, differ in the measurement ``figure``."""
     return len(_definitions(figure, records)) > 1
 
 
 def _definitions(figure: str, records: Sequence[Mapping[str, Any]]) -> set[int]:
-    return {record.get(DEFINITIONS, {}).get(figure, 1) for record in records}
+    return {record.get(figure, 1) for record in records}
 
 
 def _have_close_recovery_definitions(a: Recording, b: Recording) -> bool:
-    return _definitions(RECOVERY, [row.cost for row in a.events + b.events]) == CLOSE_RECOVERY_DEFINITIONS
+    return (
+        _definitions(RECOVERY.key, [row.cost.definitions for row in a.events + b.events]) == CLOSE_RECOVERY_DEFINITIONS
+    )
 
 
 Systems = Mapping[str, Sequence[Sample]]
@@ -745,20 +734,22 @@ Place = tuple[EventTable, int]
 
 
 def _event(system: str, a: Place, b: Place, are_alike: bool) -> Iterator[ComparedRow]:
-    """Yield the rows that compare one event in two runs: one for each quantity in EVENT_FIGURES, and one for failures.
+    """Yield the rows that compare one event in two runs: one for each compared column, and one for failures.
 
     A quantity that is 0 in both runs gets no row. If a run lacks a quantity, or the runs' conditions differ
     (``are_alike`` is false), that quantity's row has no verdict and no further rows follow.
     """
     what = f"{EVENT}{a[1]}, {a[0].commands[a[1]]}"
-    for figure, (unit, margin) in EVENT_FIGURES.items():
+    for figure, (unit, margin) in {each.key: each.compared for each in COLUMNS if each.compared}.items():
         before, after = (table.median(number, system, figure) for table, number in (a, b))
         if before is None or after is None or not are_alike:
             yield ComparedRow(what, system, unit, before or 0, after or 0, NO_INTERVAL, "", None, None, Change.FEW)
             return
         less = min(before, after)
         verdict = Change.SAME
-        if _is_redefined(figure, [cost for table, number in (a, b) for cost in table.costs(number, system)]):
+        if _is_redefined(
+            figure, [cost.definitions for table, number in (a, b) for cost in table.costs(number, system)]
+        ):
             verdict = Change.REDEFINED
         elif max(before, after) > max(EVENT_FACTOR * less, less + margin) and not _is_chance(figure, system, a, b):
             verdict = Change.SLOWER if after > before else Change.FASTER
@@ -771,7 +762,9 @@ def _event(system: str, a: Place, b: Place, are_alike: bool) -> Iterator[Compare
 def _is_lengthened(system: str, a: Place, b: Place) -> bool:
     """Whether a run of 0.17 or later has time in this event's row that an older run would have in its row ``rest``."""
     costs = [cost for table, number in (a, b) for cost in table.costs(number, system)]
-    return _is_redefined(ROW_END, costs) and any(cost.get("lengthened_s", 0) >= LENGTHENED_S_MIN for cost in costs)
+    return _is_redefined(WINDOW_END, [cost.definitions for cost in costs]) and any(
+        cost.window.lengthened_s >= LENGTHENED_S_MIN for cost in costs
+    )
 
 
 def _is_chance(figure: str, system: str, a: Place, b: Place) -> bool:
@@ -781,7 +774,7 @@ def _is_chance(figure: str, system: str, a: Place, b: Place) -> bool:
     measured against the run's own p99 latency before the first event, so it takes longer if that p99 happened to be
     low.
     """
-    if figure != RECOVERY or all(len(table.costs(number, system)) > 1 for table, number in (a, b)):
+    if figure != RECOVERY.key or all(len(table.costs(number, system)) > 1 for table, number in (a, b)):
         return False
     medians = ([table.median(number, system, "p50_ms", kind) or 0 for table, number in (a, b)] for kind in KINDS)
     return not any(whole_runs.differ(*both) for both in medians)

@@ -20,7 +20,7 @@ def joined(runs: Sequence[Recording]) -> Recording:
     manifest = {**runs[0].manifest, "held": all(run.manifest.get("held") for run in runs)}
     for name in ("missed", "warnings"):
         manifest[name] = [f"{run.name}: {text}" for run in runs for text in run.manifest.get(name, ())]
-    events = (msgspec.structs.replace(row, round=number) for number, run in enumerate(runs, 1) for row in run.events)
+    events = (replace(row, round=number) for number, run in enumerate(runs, 1) for row in run.events)
     figures = (
         msgspec.structs.replace(alike[0], value=median(figure.value for figure in alike))
         for alike in zip(*(run.figures for run in runs), strict=False)

@@ -20,7 +20,7 @@ from dkv_harness.cluster.operator import Command
 from dkv_harness.cluster.verbs import commands
 from dkv_harness.errors import HarnessError, NodeDied
 from dkv_harness.experiment.event_list import Event, left_out
-from dkv_harness.results.event_costs import EventWindow
+from dkv_harness.results.event_result import EventWindow
 from dkv_harness.runtime.shared_clock import CLOCK
 from dkv_harness.survey.survey import Survey, electing
 

@@ -152,7 +152,7 @@ def _value(row: Row, number: int, text: str, *, held: bool) -> str:
     """
     (term,) = parse_requirement(text)
     results = [window.terms[text] for window in row.windows(number) if text in window.terms]
-    value = median(math.inf if each.value == "never" else each.value for each in results if each.held is held)
+    value = median(each.value for each in results if each.held is held)
     if math.isinf(value):
         shown = "endless"
     elif term.limit_ms:

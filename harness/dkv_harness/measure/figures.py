@@ -11,9 +11,10 @@ from typing import NamedTuple
 from dkv_harness.load.counters.requirement import Term
 from dkv_harness.measure.factors import RATE_FLAG, Variant
 from dkv_harness.measure.files import SEARCH
-from dkv_harness.results import causes, record, stalls_by_name, statistics
+from dkv_harness.results import causes, event_result, record, stalls_by_name, statistics
 from dkv_harness.results.causes import Diagnosis
-from dkv_harness.results.record import Affects, EventResult, Limit, Requests, Result
+from dkv_harness.results.event_result import EventResult, Unit
+from dkv_harness.results.record import Affects, Limit, Requests, Result
 from dkv_harness.results.statistics import Spread
 
 COMMON_SHARE = 0.5
@@ -69,7 +70,11 @@ USAGE = {
 """The columns on resource usage: the highest mean CPU of any node, and the highest peak memory of any node."""
 COLUMNS = OVERALL | LATENCY_BY_KIND | COUNTS_BY_KIND | USAGE
 """The quantities by their names in the CSV file."""
-OF_EVENTS = {"stall_ms": "stall ms", "recovery_ms": "recovery ms", "command_ms": "command ms", "p99_ms": "p99 ms"}
+OF_EVENTS = {
+    column.key: f"{column.title} ms" if column.unit is Unit.MS else column.title
+    for column in sorted(event_result.COLUMNS, key=lambda column: column.measure_place)
+    if column.measure_place
+}
 """The quantities of each event, with their headings."""
 QUIET = 0
 """The window number of the baseline, which is the period before the first event."""
@@ -134,13 +139,14 @@ class Row:
         """Return the median and range over the rounds of the time ``column``, such as ``stall_ms``, in window
         ``number``.
         """
-        times_ms = [window.time_ms(column) for window in self.windows(number)]
+        times_ms = [event_result.BY_KEY[column].of(window) for window in self.windows(number)]
         known_ms = [time_ms for time_ms in times_ms if time_ms is not None]
         return statistics.spread(known_ms) if known_ms else None
 
     def stall_spread(self, number: int, name: str) -> Spread | None:
         """Return the median and range over the rounds of one request name's stall in window ``number``."""
-        stalls_ms = [window.stalls_by_name_ms[name] for window in self.windows(number) if name in window.stalls_ms]
+        by_name_ms = [window.stalls_by_name_ms for window in self.windows(number)]
+        stalls_ms = [each[name] for each in by_name_ms if name in each]
         return statistics.spread(stalls_ms) if stalls_ms else None
 
     def of_name(self, name: str) -> list[Requests]:

@@ -284,6 +284,7 @@ def records(curve: Curve) -> Iterator[dict[str, Any]]:
             **_window_latencies(curve, row),
             **_ranges(row, USAGE),
             **_ranges_by_name(curve, row),
+            **_all_event_ranges(curve, row),
         }
 
 
@@ -314,6 +315,15 @@ def _event_ranges(curve: Curve, row: Row) -> dict[str, Any]:
     for number, command in curve.events.items():
         fields[f"event_{number}"] = command
         for column in ("stall_ms", "recovery_ms", "command_ms"):
+            fields |= _range(f"event_{number}_{column}", row.event_spread(number, column))
+    return fields
+
+
+def _all_event_ranges(curve: Curve, row: Row) -> dict[str, Any]:
+    """Return the fields of all columns of events. Those that a record already has keep their places in it."""
+    fields: dict[str, Any] = {}
+    for number in curve.events:
+        for column in OF_EVENTS:
             fields |= _range(f"event_{number}_{column}", row.event_spread(number, column))
     return fields
 

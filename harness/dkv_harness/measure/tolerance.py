@@ -17,6 +17,7 @@ from dkv_harness.bench import build_comparison
 from dkv_harness.measure.figures import Curve, Row
 from dkv_harness.results import changes, disturbances, statistics, whole_runs, wording
 from dkv_harness.results.changes import FAILED_UNIT, RATE_UNIT, Change, Thresholds
+from dkv_harness.results.event_result import STALL_MARGIN_MS
 from dkv_harness.results.record import Requests, Result
 from dkv_harness.results.statistics import NO_INTERVAL, ROUNDS_MIN, Interval
 
@@ -113,7 +114,7 @@ def _stall(what: str, first: Row, row: Row, number: int) -> Iterator[Judged]:
         return
     if min(before.count, after.count) < ROUNDS_MIN:
         verdict = Change.FEW
-    elif not whole_runs.differ(before.median, after.median, changes.STALL_MARGIN_MS, changes.EVENT_FACTOR):
+    elif not whole_runs.differ(before.median, after.median, STALL_MARGIN_MS, changes.EVENT_FACTOR):
         verdict = Change.SAME
     elif after.median > before.median:
         verdict = Change.SLOWER if after.low > before.high else Change.MAYBE_WORSE

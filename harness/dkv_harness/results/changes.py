@@ -24,8 +24,6 @@ RATE_UNIT = "/s"
 FAILED_UNIT = "% failed"
 EVENT_FACTOR = 2.0
 """The factor by which a result of an event must change. It is 2 because election timeouts are drawn from T to 2T."""
-STALL_MARGIN_MS = 250.0
-"""The least difference between two stalls that counts. A busy machine adds 0.1 s to a stall."""
 
 
 class Change(StrEnum):

@@ -20,7 +20,7 @@ from itertools import chain
 from operator import attrgetter
 
 from dkv_harness.results import event_costs
-from dkv_harness.results.event_costs import REST, WARM_UP, Cost, EventWindow
+from dkv_harness.results.event_result import REST, WARM_UP, EventResult, EventWindow
 from dkv_harness.results.request_log import Alike, Request, Route
 from dkv_harness.results.stalls import Outages
 from dkv_harness.results.window_counts import LongestStalls, WindowCounts
@@ -30,11 +30,11 @@ from dkv_harness.results.window_counts import LongestStalls, WindowCounts
 class _Row:
     """One row of a ``FoldedTable`` while it is being built.
 
-    ``state`` holds the running counts until the window has ended, and then the finished ``Cost``. At that point the
+    ``state`` holds the running counts until the window has ended, and then the finished row. At that point the
     latencies move from ``times`` to the more compact ``packed``.
     """
 
-    state: WindowCounts | Cost
+    state: WindowCounts | EventResult
     is_outside: bool = False
     is_incomplete: bool = False
     stalls: LongestStalls = field(default_factory=LongestStalls)
@@ -95,7 +95,7 @@ class FoldedTable:
             if window and self.until_s == to_s:
                 self._close(row, window)
 
-    def finish(self, windows: Sequence[EventWindow]) -> list[Cost]:
+    def finish(self, windows: Sequence[EventWindow]) -> list[EventResult]:
         """Return the table, after the last request. ``windows`` are those of the last ``set_windows``."""
         self.add([], math.inf)
         self._outages.finish()
@@ -108,16 +108,16 @@ class FoldedTable:
                 outside[name] = event_costs.with_stalls(cost, row.stalls)
         quiet, *others = map(self.cost, windows)
         if self._has_lost_a_window():
-            outside[REST] = replace(outside.get(REST, Cost(EventWindow(REST))), is_incomplete=True)
+            outside[REST] = replace(outside.get(REST, EventResult(EventWindow(REST))), is_incomplete=True)
         return [replace(quiet, outside=outside), *others]
 
-    def cost(self, window: EventWindow) -> Cost:
+    def cost(self, window: EventWindow) -> EventResult:
         """Return a window's row. It has no results until all its requests have been added."""
         if not _gets_requests(window):
             return event_costs.costs([], [window])[0]
         row = self._rows.get(window.from_s)
-        if row is None or not isinstance(row.state, Cost):
-            return Cost(window)
+        if row is None or not isinstance(row.state, EventResult):
+            return EventResult(window)
         cost = replace(row.state, window=window, error=window.flood_trouble, is_incomplete=row.is_incomplete)
         return event_costs.with_stalls(cost, row.stalls)
 
@@ -157,7 +157,7 @@ class FoldedTable:
     def _row_of(self, window: EventWindow) -> _Row:
         if window.from_s not in self._rows:
             quiet = self._rows.get(self._quiet_from_s)
-            baseline = quiet.state if quiet and isinstance(quiet.state, Cost) else None
+            baseline = quiet.state if quiet and isinstance(quiet.state, EventResult) else None
             self._rows[window.from_s] = _Row(WindowCounts(event_costs.recoveries(baseline), self._rounded_s))
         return self._rows[window.from_s]
 
@@ -169,7 +169,7 @@ class FoldedTable:
         is_new = window.from_s not in self._rows
         row = self._row_of(window)
         row.is_incomplete |= is_new
-        if isinstance(row.state, Cost):
+        if isinstance(row.state, EventResult):
             row.is_incomplete |= row.state.window.to_s != window.to_s
         elif (window.to_s or 0) <= self.until_s:
             row.is_incomplete = True

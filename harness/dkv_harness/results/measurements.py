@@ -1,4 +1,4 @@
-"""The raw results of a benchmark run: ``Sample``, ``Figure`` and ``EventRow``.
+"""The raw results of a benchmark run: ``Sample``, ``Figure`` and ``EventList``.
 
 A cell is one workload configuration, and a block is one uninterrupted period of load on one system. Each block gives a
 ``Sample``. In each round of a cell, every system gets one block, back to back, so systems are compared by their ratio
@@ -11,7 +11,6 @@ can be computed again.
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import Any
 
 import msgspec
 
@@ -160,12 +159,3 @@ class EventList(msgspec.Struct, frozen=True):
     def conditions(self) -> tuple[float, bool, bool]:
         """The fields that must be equal for two measurements of an event to be comparable."""
         return self.window_s, self.has_kernel_network, self.has_fuse
-
-
-class EventRow(msgspec.Struct, frozen=True):
-    """The effect of one event on one system in one round. ``event_costs.kept_rows`` builds the dict ``cost``."""
-
-    events: EventList
-    system: str
-    round: int
-    cost: dict[str, Any]

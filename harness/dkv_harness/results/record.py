@@ -1,20 +1,19 @@
 """``Result`` holds all results of a load test. A saved run stores it as ``result.json``. Pure.
 
-The terminal output, the report, ``measure`` and ``compare`` all take their numbers from it. It stores histograms
-instead of percentiles, so that they can all compute any percentile and get the same value.
+It stores histograms instead of percentiles, so that the terminal output, the report, ``measure`` and ``compare`` can
+all compute any percentile and get the same value. ``recording`` writes and reads it.
 """
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterable, Mapping
 from enum import StrEnum
-from typing import Literal
 
 import msgspec
 
 from dkv_harness.results import percentiles, wording
 from dkv_harness.results.causes import Diagnosis, Profile
+from dkv_harness.results.event_result import EventResult
 from dkv_harness.results.load_record import LoadRecord
 
 PERCENTILES = {"p50": 50, "p90": 90, "p99": 99, "p99.9": 99.9, "max": 100}
@@ -99,43 +98,6 @@ class Limit(msgspec.Struct, frozen=True):
     requirement: str
     limited_by: str
     steps: tuple[SearchStep, ...] = ()
-
-
-class TermResult(msgspec.Struct, frozen=True):
-    """Whether a term of the requirement held, and the measured value in the term's unit."""
-
-    held: bool
-    value: float | Literal["never"]
-
-
-class EventResult(msgspec.Struct, frozen=True):
-    """The impact of one event of ``--dkv-events``, such as a fault, on the clients' requests.
-
-    The same type holds the results of the baseline period before the events. An infinite time is stored as "never".
-    """
-
-    command: str
-    stall_ms: float | Literal["never"] | None = None
-    recovery_ms: float | Literal["never"] | None = None
-    command_ms: float | None = None
-    """How long the event's command took. For adding a node, for example, that is the time until the node had
-    caught up.
-    """
-    p50_ms: float | None = None
-    p99_ms: float | None = None
-    terms: dict[str, TermResult] = {}
-    """The result of each requirement term that could be measured within this window. They do not affect the verdict."""
-    stalls_ms: dict[str, float | Literal["never"]] = {}
-    """The stall of each request name."""
-
-    @property
-    def stalls_by_name_ms(self) -> dict[str, float]:
-        return {name: math.inf if value == "never" else value for name, value in self.stalls_ms.items()}
-
-    def time_ms(self, name: str) -> float | None:
-        """Return the time field ``name``, such as ``stall_ms``, as a number. "never" becomes infinity."""
-        value = getattr(self, name)
-        return math.inf if value == "never" else value
 
 
 class Result(msgspec.Struct, frozen=True, kw_only=True):

@@ -17,7 +17,10 @@ from typing import Any, TypeVar
 import msgspec
 
 from dkv_harness.errors import Refused
-from dkv_harness.results.measurements import EventRow, Figure, Sample, Source
+from dkv_harness.results import event_documents
+from dkv_harness.results.event_documents import Document
+from dkv_harness.results.kept_events import EventRow
+from dkv_harness.results.measurements import EventList, Figure, Sample, Source
 from dkv_harness.results.record import Result, SearchStep
 
 CONTINUED = "continued"
@@ -103,8 +106,8 @@ def read(run_directory: Path) -> Recording:
         samples = lines(files.get(SAMPLES, b""), Sample)
         figures = lines(files.get(FIGURES, b""), Figure)
         sources = lines(files.get(SOURCES, b""), Source)
-        events = lines(files.get(EVENT_ROWS, b""), EventRow)
-        results = (msgspec.json.decode(files[RESULT], type=Result),) if RESULT in files else ()
+        events = tuple(map(_event_row, lines(files.get(EVENT_ROWS, b""), _EventLine)))
+        results = (decode_result(files[RESULT]),) if RESULT in files else ()
     except (msgspec.MsgspecError, ValueError) as error:
         raise Refused(f"{run_directory} cannot be read: {str(error).rstrip('.')}. Nothing was written.") from error
     _refuse_twice(samples)
@@ -112,6 +115,47 @@ def read(run_directory: Path) -> Recording:
     if load and not load.observed.kv_classes:  # Before 0.17, such a test's cell had the defaults of the flags.
         samples = tuple(msgspec.structs.replace(sample, cell=sample.cell.without_keys()) for sample in samples)
     return Recording(run_directory.resolve().name, manifest, samples, figures, events, results, sources)
+
+
+class _EventLine(msgspec.Struct):
+    events: EventList
+    system: str
+    round: int
+    cost: Document
+
+
+def _event_row(line: _EventLine) -> EventRow:
+    number = msgspec.convert(line.cost.get("number"), int)
+    return EventRow(line.events, line.system, line.round, number, event_documents.from_whole(line.cost))
+
+
+def _event_line(row: EventRow) -> _EventLine:
+    return _EventLine(row.events, row.system, row.round, event_documents.whole(row.number, row.cost, row.zero_s))
+
+
+def encode_result(result: Result) -> bytes:
+    """Return the content of ``result.json``."""
+    events = {
+        "events": [*map(event_documents.short, result.events)],
+        "undisturbed": result.undisturbed and event_documents.short(result.undisturbed),
+    }
+    return msgspec.json.encode(msgspec.structs.asdict(result) | events) + b"\n"
+
+
+class _ResultEvents(msgspec.Struct):
+    events: tuple[Document, ...] = ()
+    undisturbed: Document | None = None
+
+
+def decode_result(data: bytes) -> Result:
+    """Read the content of ``result.json``. Raises msgspec.MsgspecError."""
+    document = msgspec.json.decode(data, type=Document)
+    kept = msgspec.convert(document, _ResultEvents)
+    return msgspec.structs.replace(
+        msgspec.convert(document | {"events": (), "undisturbed": None}, Result, str_keys=True),
+        events=tuple(map(event_documents.from_short, kept.events)),
+        undisturbed=event_documents.from_short(kept.undisturbed) if kept.undisturbed else None,
+    )
 
 
 def add_step(run_directory: Path, step: SearchStep) -> None:
@@ -192,8 +236,8 @@ class RunFiles:
             self._manifest = {**earlier.manifest, CONTINUED: [*earlier.manifest.get(CONTINUED, ()), manifest]}
         self._number = 1 + len(self._manifest.get(CONTINUED, ()))
         self.taken = frozenset((sample.system, sample.cell, sample.round) for sample in samples)
-        self._events = earlier.events if earlier else ()
-        self.taken_events = frozenset((row.events, row.system, row.round) for row in self._events)
+        events = earlier.events if earlier else ()
+        self.taken_events = frozenset((row.events, row.system, row.round) for row in events)
         self._rounds: dict[str, int] = {}
         for figure in figures:
             self._rounds[figure.name] = max(figure.round, self._rounds.get(figure.name, 0))
@@ -226,8 +270,11 @@ class RunFiles:
 
     def events(self, rows: Sequence[EventRow]) -> None:
         """Add the event rows of one round atomically, so that ``taken_events`` lists only complete rounds."""
-        self._events = (*self._events, *rows)
-        write_atomically(self.path / EVENT_ROWS, msgspec.json.Encoder().encode_lines(self._events))
+        path = self.path / EVENT_ROWS
+        with _writing(path):
+            earlier = path.read_bytes() if path.exists() else b""
+        added = msgspec.json.Encoder().encode_lines(map(_event_line, rows))
+        write_atomically(path, [earlier[: earlier.rfind(b"\n") + 1], added])
 
     def note(self, name: str, value: Any) -> None:
         """Set a field in this part's manifest."""

@@ -6,10 +6,11 @@ Each gets a row in the table of events. It is a result of the test, and not one 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 import msgspec
 
-from dkv_harness.results.measurements import EventRow
+from dkv_harness.results.kept_events import EventRow
 
 DIES = "{} dies"
 FALLS_SILENT = "{} falls silent"
@@ -28,7 +29,6 @@ def removed_from(rows: Sequence[EventRow]) -> Iterator[EventRow]:
     for row in rows:
         commands = {number: text for number, text in enumerate(row.events.commands, 1) if not is_spontaneous(text)}
         numbers = [0, *commands]  # Number 0 is the quiet window.
-        if commands and row.cost["number"] in numbers:
+        if commands and row.number in numbers:
             listed = msgspec.structs.replace(row.events, commands=tuple(commands.values()))
-            cost = row.cost | {"number": numbers.index(row.cost["number"])}
-            yield msgspec.structs.replace(row, events=listed, cost=cost)
+            yield replace(row, events=listed, number=numbers.index(row.number))

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from dkv_harness.results import wording
-from dkv_harness.results.event_costs import TITLE_MAX, Cost
+from dkv_harness.results.event_result import EventResult
+from dkv_harness.results.event_table import TITLE_MAX
 from dkv_harness.results.request_log import title_of
 
 NAMES_MAX = 6
@@ -25,7 +26,7 @@ def are_worth_showing(names: Collection[str]) -> bool:
     return len(names) > 1 and not all(name.rpartition(" ")[2].startswith("kv:") for name in names)
 
 
-def of_rows(rows: Sequence[Cost]) -> list[dict[str, float]]:
+def of_rows(rows: Sequence[EventResult]) -> list[dict[str, float]]:
     """Return each row's stalls in ms, keyed by request title. The same route has the same title in all rows."""
     routes = {route for row in rows for route in row.stalls_ms if route[0]}
     return [{title_of(route, routes): ms for route, ms in row.stalls_ms.items() if route in routes} for row in rows]
@@ -42,7 +43,7 @@ def shown_names(rows: Iterable[Mapping[str, float]]) -> list[str]:
     return sorted(sorted(longest_ms, key=lambda name: (-longest_ms[name], name))[:NAMES_MAX])
 
 
-def grid(rows: Sequence[Cost]) -> list[list[str]]:
+def grid(rows: Sequence[EventResult]) -> list[list[str]]:
     """Return the headings and a row for each window that has requests. It is empty if there is nothing to show."""
     stalls_ms = of_rows(rows)
     names = shown_names(stalls_ms)

@@ -73,6 +73,10 @@ class Times:
         self.waits.update(other.waits)
         self.hung_s = max(self.hung_s, other.hung_s)
 
+    @property
+    def slow_per_cent(self) -> float | None:
+        return 100 * self.slow / self.requests if self.requests else None
+
     def percentile_ms(self, per_cent: float) -> float | None:
         """Return a percentile. If no request was answered, return ``hung_s`` in its place."""
         took_s = percentile(per_cent, self.answers, self.waits) or self.hung_s

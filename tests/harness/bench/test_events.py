@@ -8,6 +8,7 @@ import json
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 from random import Random
 
@@ -20,9 +21,12 @@ from dkv_harness.cluster.floods.flood import Tally
 from dkv_harness.compare import comparison
 from dkv_harness.interfaces import NotApplied, Unknown, Version
 from dkv_harness.results import recording
-from dkv_harness.results.event_costs import EventWindow, Request, costs, kept_rows
-from dkv_harness.results.measurements import EventList, EventRow
+from dkv_harness.results.event_costs import costs
+from dkv_harness.results.event_result import EventWindow
+from dkv_harness.results.kept_events import EventRow, kept_rows
+from dkv_harness.results.measurements import EventList
 from dkv_harness.results.recording import Recording, RunFiles
+from dkv_harness.results.request_log import Request
 from dkv_harness.systems.adapter import Connection, Node
 
 from tests.harness.command import PORT_OFFSET, Harness
@@ -176,7 +180,7 @@ async def test_a_late_answer_does_not_cause_the_connection_to_be_closed(store: S
 def test_slow_requests_during_the_fault_free_period_add_a_caveat_to_the_report() -> None:
     rows = round_of("dkv", 1, 4.0)
     assert not list(tables.EventTable(LISTED, rows).caveats())
-    rows[0].cost["slow_per_cent"] = 70.0
+    rows[0] = replace(rows[0], cost=replace(rows[0].cost, slow_per_cent=70.0))
     assert "70 % of the quiet window's" in next(tables.EventTable(LISTED, rows).caveats())
 
 
@@ -232,7 +236,7 @@ def test_the_summary_shows_the_median_throughput_of_an_injected_request_flood(tm
 def test_rounds_measured_under_different_conditions_are_shown_in_separate_tables() -> None:
     other = EventList("mine", LISTED.commands, 4.0, False, False)
     rows = round_of("dkv", 1, 0.1)
-    rows += [EventRow(other, "dkv", 1, row.cost) for row in rows]
+    rows += [EventRow(other, "dkv", 1, row.number, row.cost) for row in rows]
     assert [table.listed for table in tables.tables_of(rows)] == [LISTED, other]
 
 

@@ -8,13 +8,15 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-import msgspec
 from dkv_harness.results import recording, statistics
 from dkv_harness.results.causes import Profile
-from dkv_harness.results.event_costs import EventWindow, Request, costs, kept_rows, with_outside
+from dkv_harness.results.event_costs import costs, with_outside
+from dkv_harness.results.event_result import EventWindow
+from dkv_harness.results.kept_events import kept_rows
 from dkv_harness.results.measurements import EventList
 from dkv_harness.results.record import Caveat, Requests, Result
 from dkv_harness.results.recording import Recording, RunFiles
+from dkv_harness.results.request_log import Request
 
 from tests.harness.bench import synthetic
 
@@ -75,5 +77,5 @@ def keep(path: Path, run: Recording) -> str:
         files.sample(sample)
     if run.events:
         files.events(run.events)
-    (path / recording.RESULT).write_bytes(msgspec.json.encode(run.results[0]))
+    (path / recording.RESULT).write_bytes(recording.encode_result(run.results[0]))
     return str(path)

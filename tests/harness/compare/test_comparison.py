@@ -13,8 +13,9 @@ from dkv_harness.bench import machine_speed
 from dkv_harness.compare import comparison
 from dkv_harness.compare.comparison import Change, Comparison, compare, text
 from dkv_harness.results.changes import Thresholds
+from dkv_harness.results.event_result import EventResult, EventWindow
 from dkv_harness.results.measurements import Figure, Loop, Sample
-from dkv_harness.results.record import Affects, Caveat, EventResult, Requests, Result
+from dkv_harness.results.record import Affects, Caveat, Requests, Result
 from dkv_harness.results.recording import Recording
 
 from dkv.errors import CompareExit
@@ -117,7 +118,7 @@ def test_runs_with_different_cpu_limiters_count_as_having_different_settings(
 
 def test_stall_times_per_request_name_are_not_judged_between_two_different_systems() -> None:
     def run_of(system: str, *warnings: Caveat) -> Recording:
-        event = EventResult("kill leader", stalls_ms={"flag": 30, "write": 20})
+        event = EventResult(EventWindow("kill leader"), stalls_ms={("flag", ""): 30, ("write", ""): 20})
         result = Result(duration_s=5, all=Requests(), events=(event,), warnings=warnings)
         return replace(run(system, tuple(each for each in BASE if each.system == system)), results=(result,))
 

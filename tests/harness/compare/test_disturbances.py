@@ -63,8 +63,7 @@ def test_a_slowdown_on_a_busy_machine_is_undecided_but_failed_requests_still_cou
 
 def of_0_16(events):
     for row in events:
-        del row.cost["definitions"]["to_s"]
-        del row.cost["lengthened_s"]
+        del row.cost.definitions["to_s"]
     return events
 
 

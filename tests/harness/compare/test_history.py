@@ -17,7 +17,8 @@ from dkv_harness.compare import history, pooling, trend
 from dkv_harness.compare.history import Kept, Status
 from dkv_harness.results import statistics
 from dkv_harness.results.changes import DEFAULTS, Thresholds
-from dkv_harness.results.measurements import HIGHEST_RATE, EventRow, Figure
+from dkv_harness.results.kept_events import EventRow
+from dkv_harness.results.measurements import HIGHEST_RATE, Figure
 from dkv_harness.results.record import Limit
 
 from tests.harness.compare.load_tests import BROKEN, BUSY_GENERATOR, BUSY_MACHINE, FAILED, keep, kill, load_test
@@ -115,9 +116,9 @@ def with_event(run, command, *, is_first=False):
     """Return the test with one more row in its table of events, after the others or before them."""
     quiet, event = kill(0.5)
     costs = [row.cost for row in run.events[1:]]
-    costs.insert(0 if is_first else len(costs), event.cost | {"command": command})
-    listed = msgspec.structs.replace(quiet.events, commands=tuple(cost["command"] for cost in costs))
-    rows = (EventRow(listed, "dkv", 1, cost | {"number": number}) for number, cost in enumerate([quiet.cost, *costs]))
+    costs.insert(0 if is_first else len(costs), replace(event.cost, window=replace(event.cost.window, command=command)))
+    listed = msgspec.structs.replace(quiet.events, commands=tuple(cost.command for cost in costs))
+    rows = (EventRow(listed, "dkv", 1, number, cost) for number, cost in enumerate([quiet.cost, *costs]))
     return replace(run, events=tuple(rows))
 
 

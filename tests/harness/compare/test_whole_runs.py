@@ -12,9 +12,12 @@ import pytest
 from dkv_harness.compare.comparison import compare, text
 from dkv_harness.results import statistics, whole_runs
 from dkv_harness.results.changes import Thresholds
-from dkv_harness.results.event_costs import EventWindow, Request, costs, kept_rows
+from dkv_harness.results.event_costs import costs
+from dkv_harness.results.event_result import EventWindow
+from dkv_harness.results.kept_events import kept_rows
 from dkv_harness.results.measurements import HIGHEST_RATE, EventList, Figure, Loop, Sample
 from dkv_harness.results.recording import Recording
+from dkv_harness.results.request_log import Request
 
 from tests.harness.bench import synthetic
 
@@ -151,7 +154,7 @@ def test_stalls_failures_and_recovery_time_after_an_injected_fault_are_checked_f
 def test_a_metric_is_not_judged_if_its_definition_differs_between_the_runs() -> None:
     older = killed([5], 0.04)
     for row in older.events:
-        del row.cost["definitions"]
+        row.cost.definitions.clear()
     found = compare(older, killed(range(300), 0.02), Random(1))
     assert ([row.unit for row in found.rows if row.verdict == "not judged"], found.exit_code) == (["ms to recover"], 2)
     assert compare(older, killed(range(100), 0.06), Random(1)).exit_code == 1, "the share of slow requests is judged"
@@ -163,7 +166,7 @@ def test_a_metric_is_not_judged_if_its_definition_differs_between_the_runs() -> 
 def test_recovery_time_as_defined_in_version_0_15_is_shown_but_not_judged(after: Recording, code: int) -> None:
     older = killed(range(20), 0.02)
     for row in older.events:
-        row.cost["definitions"]["recovery_ms"] = 3
+        row.cost.definitions["recovery_ms"] = 3
     found = compare(older, after, Random(1))
     assert [row.verdict for row in found.rows if row.unit == "ms to recover"] == ["not judged"]
     assert found.exit_code == code

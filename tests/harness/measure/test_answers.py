@@ -9,14 +9,20 @@ from dkv_harness.measure import answers, charts, event_charts, results, tables
 from dkv_harness.measure.factors import variants_of
 from dkv_harness.measure.figures import Curve, Row
 from dkv_harness.results import plots
-from dkv_harness.results.record import Caveat, EventResult, Requests, Result, TermResult
+from dkv_harness.results.event_result import EventResult, EventWindow, TermResult
+from dkv_harness.results.record import Caveat, Requests, Result
 
 TERM = "p99<50ms"
 
 
 def window(command, p99_ms, **fields):
     return EventResult(
-        command, 2 * p99_ms, p50_ms=2, p99_ms=p99_ms, terms={TERM: TermResult(p99_ms < 50, p99_ms)}, **fields
+        EventWindow(command),
+        2 * p99_ms,
+        p50_ms=2,
+        p99_ms=p99_ms,
+        terms={TERM: TermResult(p99_ms < 50, p99_ms)},
+        **fields,
     )
 
 
@@ -75,7 +81,7 @@ def test_the_summary_line_says_where_the_requirement_was_missed(rounds, answer):
 @pytest.mark.parametrize(
     ("term", "value", "shown"),
     [
-        ("recovery<1s", "never", "recovery endless"),
+        ("recovery<1s", float("inf"), "recovery endless"),
         ("stall<1s", 1.5, "stall 1.50 s"),
         ("get.p50<500us", 2000, "get.p50 2.00 ms"),
         ("events.failures=0", 1200, "failures 1,200"),
@@ -83,7 +89,7 @@ def test_the_summary_line_says_where_the_requirement_was_missed(rounds, answer):
     ],
 )
 def test_the_summary_line_gives_the_measured_value_that_missed_the_requirement(term, value, shown):
-    event = EventResult("add", 1, terms={term: TermResult(False, value)})
+    event = EventResult(EventWindow("add"), 1, terms={term: TermResult(False, value)})
     result = Result(duration_s=9, all=Requests(), events=(event,), terms={term: False}, held=False)
     assert f"missed in event 1, add ({shown}); FAILED" in answers.lines(curve_of([result]))[0]
 
@@ -103,8 +109,8 @@ def test_the_summary_line_marks_unmeasured_events_and_variants_as_not_measured()
     result = Result(
         duration_s=9,
         all=Requests(),
-        undisturbed=EventResult("quiet", 5, p99_ms=3),
-        events=(EventResult("add"),),
+        undisturbed=EventResult(EventWindow("quiet"), 5, p99_ms=3),
+        events=(EventResult(EventWindow("add")),),
         terms={TERM: True, "set.failures=0": True},
     )
     assert answers.lines(curve_of([result], [])) == [

@@ -2,6 +2,7 @@
 
 import csv
 import json
+import math
 import signal
 import subprocess
 import sys
@@ -22,8 +23,9 @@ from dkv_harness.measure.locust_words import LocustWords, Settings
 from dkv_harness.measure.series import Estimate
 from dkv_harness.results import plots, recording
 from dkv_harness.results.causes import Diagnosis, Limiter
+from dkv_harness.results.event_result import EventResult, EventWindow
 from dkv_harness.results.load_record import LoadRecord, Observed
-from dkv_harness.results.record import EventResult, Limit, Requests, Result, SearchStep
+from dkv_harness.results.record import Limit, Requests, Result, SearchStep
 
 from tests.benchmarks.known_capacity import serving
 from tests.harness.compare.load_tests import BUSY_MACHINE, FAILED
@@ -440,8 +442,11 @@ def test_an_interrupted_measurement_keeps_the_throughput_limit_found_so_far(tmp_
 def test_the_results_of_each_event_are_plotted_against_the_number_of_keys(undrawn, tmp_path, monkeypatch):
     drawn = {}
     monkeypatch.setattr(plots, "svg", lambda chart: drawn.update({chart.stem: chart}) or "")
-    for keys, recovery_ms in ((10_000, 900), (1_000_000, "never")):
-        events = EventResult("kill leader", keys / 1e3, 50), EventResult("add", 20, recovery_ms)
+    for keys, recovery_ms in ((10_000, 900), (1_000_000, math.inf)):
+        events = (
+            EventResult(EventWindow("kill leader"), keys / 1e3, recovery_ms=50),
+            EventResult(EventWindow("add"), 20, recovery_ms=recovery_ms),
+        )
         undrawn.outcomes.append(round_of(1000, events=events, stored_keys=keys))
     done = measure(tmp_path, "--vary", "keys=10k,1M", "--rate", "100", "--rounds", "1")
     assert [flags["--dkv-keys"] for flags in undrawn.flags] == ["10000", "1000000"]
@@ -462,7 +467,7 @@ def rounds_with(**counts):
 
 
 def rounds_with_stalls(*stalls_ms):
-    return [round_of(2000, events=(EventResult("kill leader", stall_ms),)) for stall_ms in stalls_ms]
+    return [round_of(2000, events=(EventResult(EventWindow("kill leader"), stall_ms),)) for stall_ms in stalls_ms]
 
 
 USUAL = rounds_of(2, 2, 2)
@@ -482,7 +487,7 @@ USUAL = rounds_of(2, 2, 2)
         (USUAL, rounds_of(40, 44) + rounds_of(38, **BUSY_MACHINE), 1, "SLOWER"),
         (USUAL, rounds_with(rate_per_s=80), 1, "SLOWER"),
         (USUAL, rounds_with(failed=10), 1, "SLOWER"),
-        (rounds_with_stalls(200, 300, 250), rounds_with_stalls(900, 1000, "never"), 1, "SLOWER"),
+        (rounds_with_stalls(200, 300, 250), rounds_with_stalls(900, 1000, math.inf), 1, "SLOWER"),
         (rounds_with_stalls(200, 950, 250), rounds_with_stalls(900, 1000, 990), 2, "CANNOT TELL"),
         (rounds_with_stalls(200, 300, 250), rounds_with_stalls(400, 450, 420), 0, "PASSED"),
         (USUAL, rounds_of(40, 44) + rounds_of(38, **FAILED), 3, "FAILED"),

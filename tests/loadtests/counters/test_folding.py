@@ -11,7 +11,7 @@ from dkv_harness.load.counters.timeline import UNCOMPRESSED_S, Timeline
 from dkv_harness.load.verdict.failures import Disturbances
 from dkv_harness.load.verdict.judging import Happened, judge
 from dkv_harness.results import window_counts
-from dkv_harness.results.event_costs import EventWindow, numbered
+from dkv_harness.results.event_result import EventWindow, numbered
 from dkv_harness.results.request_log import Request
 
 from tests.loadtests.verdict.plans import plan_of

@@ -5,7 +5,7 @@ from dkv_harness.cluster.acts import Act
 from dkv_harness.cluster.crashes import Crash
 from dkv_harness.load.counters.timeline import SILENT, Condition, Span
 from dkv_harness.load.events.by_hand import Seen, windows
-from dkv_harness.results.event_costs import EventWindow
+from dkv_harness.results.event_result import EventWindow
 
 LIST, HAND = 1, 2
 

@@ -14,7 +14,9 @@ from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.verdict.failures import Disturbances
 from dkv_harness.load.verdict.judging import Happened, judge
 from dkv_harness.load.verdict.verdict import Verdict
-from dkv_harness.results.event_costs import Cost, EventWindow, costs, lines, numbered
+from dkv_harness.results.event_costs import costs
+from dkv_harness.results.event_result import EventResult, EventWindow, numbered
+from dkv_harness.results.event_table import lines
 from dkv_harness.results.request_log import Request, RequestLog
 
 from tests.loadtests.ledgers import ledger_of
@@ -38,7 +40,7 @@ def measured(write: Write, *more: EventWindow) -> Measured:
     return master.requests(), [EventWindow("quiet", 0, 0, 4), EventWindow("kill leader", 4, 5, 9), *more]
 
 
-def rows(write: Write, *more: EventWindow) -> list[Cost]:
+def rows(write: Write, *more: EventWindow) -> list[EventResult]:
     return costs(*measured(write, *more))
 
 
@@ -149,7 +151,7 @@ def test_requests_outside_the_event_windows_count_towards_the_requirements(
     assert told in verdict(missed, with_one_failure(step)).missed[0]
 
 
-def with_hiccup(write: Write, from_s: float, to_s: float) -> Cost:
+def with_hiccup(write: Write, from_s: float, to_s: float) -> EventResult:
     """The event's row if the generator stands still between the two times."""
     hiccups, requests, times_s = Hiccups(0), [], [step / 100 for step in range(1_000)]
     moments = [(at_s, -1.0) for at_s in times_s] + [(at_s + write(at_s)[0], at_s) for at_s in times_s]

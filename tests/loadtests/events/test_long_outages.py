@@ -9,7 +9,7 @@ from dkv_harness.load.events.lengthening import Lengthening
 from dkv_harness.load.events.running_table import RunningTable
 from dkv_harness.load.pages import page
 from dkv_harness.load.verdict import table
-from dkv_harness.results.event_costs import REST, EventWindow, numbered
+from dkv_harness.results.event_result import REST, EventWindow, numbered
 
 QUIET = EventWindow("quiet", 1, 1, 5)
 KILL = EventWindow("kill", 5, 5.25, 9, done_s=5.25)

@@ -4,7 +4,8 @@ import math
 from dataclasses import replace
 
 import pytest
-from dkv_harness.results.event_costs import EventWindow, costs
+from dkv_harness.results.event_costs import costs
+from dkv_harness.results.event_result import EventWindow
 from dkv_harness.results.folded_table import FoldedTable
 from dkv_harness.results.request_log import Request
 

@@ -13,7 +13,7 @@ import pytest
 from dkv_harness.load.counters.timeline import JOINS, LEADS, Condition, Headline, Span, Timeline
 from dkv_harness.load.pages import chart, lanes, marks, page
 from dkv_harness.load.pages.drawing import GREEN, GREY, PURPLE, RED, WIDTH, Axis
-from dkv_harness.results.event_costs import Cost, EventWindow
+from dkv_harness.results.event_result import EventResult, EventWindow
 from dkv_harness.survey.survey import Health
 
 from tests.browser import browser, program
@@ -29,9 +29,9 @@ def timeline_of(nodes: list[str], *conditions: Condition) -> Timeline:
     return timeline
 
 
-def rows_at(*times_s: float, command: str = "kill") -> list[Cost]:
-    events = [Cost(EventWindow(command, at_s, at_s, at_s + 1, done_s=at_s)) for at_s in times_s]
-    return [Cost(EventWindow("quiet", 100, 100, 101)), *events]
+def rows_at(*times_s: float, command: str = "kill") -> list[EventResult]:
+    events = [EventResult(EventWindow(command, at_s, at_s, at_s + 1, done_s=at_s)) for at_s in times_s]
+    return [EventResult(EventWindow("quiet", 100, 100, 101)), *events]
 
 
 def height(image: str) -> int:
@@ -157,7 +157,7 @@ def test_markup_in_node_names_and_commands_is_escaped() -> None:
 
 
 def test_usage_charts_and_explanations_are_collapsed_but_skipped_events_are_visible() -> None:
-    rows = [*rows_at(110), Cost(EventWindow("add", left_out="no such command"))]
+    rows = [*rows_at(110), EventResult(EventWindow("add", left_out="no such command"))]
     markup = page.section(timeline_of(["n1"]), rows)
     visible = re.sub("<details.*?</details>", "", markup)
     assert [words in markup for words in (">Users<", "Stall: ")] == [True, True]

@@ -18,7 +18,8 @@ from dkv_harness.load.pages.page import section
 from dkv_harness.load.verdict.verdict import Cause, Reason
 from dkv_harness.report import files as reports
 from dkv_harness.results import recording, wording
-from dkv_harness.results.event_costs import EventWindow, costs
+from dkv_harness.results.event_costs import costs
+from dkv_harness.results.event_result import EventWindow
 from dkv_harness.results.load_record import LoadRecord, Observed
 from dkv_harness.results.request_log import Request
 

@@ -17,7 +17,7 @@ from dkv_harness.load.verdict import blind_spots, failures, profile_text
 from dkv_harness.load.verdict.judging import judge
 from dkv_harness.load.verdict.verdict import Cause
 from dkv_harness.results.causes import NodeProfile, Profile
-from dkv_harness.results.event_costs import EventWindow
+from dkv_harness.results.event_result import EventWindow
 
 from tests.loadtests.verdict.plans import RESTART, plan_of
 
@@ -120,7 +120,7 @@ def test_stalls_and_latencies_are_shown_for_each_request_name():
         ["stall", "by", "name", "flag", "write"],
         ["1", "restart", "n1", "1.50", "s", "10.0", "ms"],
     ]
-    assert verdict.result.events[0].stalls_ms == pytest.approx({"flag": 1500, "write": 10})
+    assert verdict.result.events[0].stalls_by_name_ms == pytest.approx({"flag": 1500, "write": 10})
     assert ledger.timeline.by_name.shown()["flag"][7] == 1500
     assert "<title>flag</title>" in chart.svg(ledger.timeline)
 

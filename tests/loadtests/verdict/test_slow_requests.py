@@ -8,8 +8,8 @@ from dkv_harness.load.counters.resources import Quantity, Reading
 from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.verdict import profile_text
 from dkv_harness.load.verdict.judging import Happened, judge
-from dkv_harness.results.event_costs import EventWindow
-from dkv_harness.results.record import Result
+from dkv_harness.results.event_result import EventWindow
+from dkv_harness.results.recording import decode_result, encode_result
 
 SECONDS = 12
 NAMES = {"a:1": "n1", "a:2": "n2", "a:3": "n3"}
@@ -78,7 +78,7 @@ def test_writes_with_zero_latency_and_no_reads_get_an_unclear_diagnosis():
 
 
 def test_latency_is_broken_down_by_the_node_that_answered():
-    result = msgspec.json.decode(msgspec.json.encode(result_of(SPREAD, SLOW_FOLLOWER)), type=Result)
+    result = decode_result(encode_result(result_of(SPREAD, SLOW_FOLLOWER)))
     assert profile_text.tails(result)["write p99"] == {"n1": "64.9 ms"}
     assert profile_text.latency_table(result)[3] == ["n3", "90", "411 ms", "411 ms", "0", "–", "–"]
     assert result.diagnosis.sentence.endswith("; n3 answered 100% of the reads of 205 ms or more")

@@ -11,7 +11,7 @@ from dkv_harness.load.counters.ledger import Ledger
 from dkv_harness.load.counters.resources import Quantity, Reading
 from dkv_harness.load.verdict import profile_text
 from dkv_harness.load.verdict.judging import judge
-from dkv_harness.results.event_costs import LEGEND
+from dkv_harness.results.event_table import LEGEND
 
 from tests.loadtests.verdict.plans import RESTART, plan_of
 

@@ -295,8 +295,8 @@ def test_measured_stall_and_recovery_agree_with_the_applications_own_record(
     assert float(re.search(r"counted.rate>0 \(was ([\d.]+)", out)[1]) * seconds == pytest.approx(100, abs=3), out
     row = recording.read(tmp_path / "out").events[1].cost
     outage_ms = (refused_s[-1] - refused_s[0]) * 1e3
-    for figure_ms in (row["stalls_ms"]["POST /buy"], row["recovery_ms"]):
-        assert figure_ms == "never" or figure_ms >= outage_ms, out
+    for figure_ms in (row.stalls_ms["/buy", "POST"], row.recovery_ms):
+        assert figure_ms >= outage_ms, out
 
 
 HOSTS = """

@@ -153,11 +153,11 @@ def test_outages_caused_by_manual_kill_and_down_commands_are_attributed_to_those
         page.wait_for_successes(10)
         page.ask("/stop", now=1)
         saved = kept(tmp_path)
-    rows = {row.cost["command"]: row.cost for row in saved.events}
+    rows = {row.cost.command: row.cost for row in saved.events}
     assert [*rows][1:] == ["kill n1, by hand", "start n1, by hand", "down, by hand", "up, by hand"]
-    assert rows["kill n1, by hand"]["recovery_ms"] == "never"
-    assert rows["kill n1, by hand"]["lengthened_s"] >= 1
-    assert sum(sum(row["failures"].values()) for row in rows.values()) == saved.results[0].all.failed
+    assert rows["kill n1, by hand"].recovery_ms == float("inf")
+    assert rows["kill n1, by hand"].window.lengthened_s >= 1
+    assert sum(sum(row.failures.values()) for row in rows.values()) == saved.results[0].all.failed
     assert saved.manifest["held"] is False
     assert (tmp_path / "run" / "logs" / "n1.log").read_text()[:200] in testbed.run_dir.log("n1").read_text()
     assert "stopping" in (tmp_path / "run" / "logs" / "n1.log").read_text()

@@ -301,7 +301,7 @@ def test_events_with_workers_produce_a_table_and_leave_no_fault_behind(
     assert (out.count("preloading 10,000 records"), keys > 9_000) == (1, True), out
     assert out.index("\nplots: ") < out.index("\n1  slow-disk") < out.index("\nverdict: "), out
     _, slowed = (row.cost for row in recording.read(tmp_path / "out").events)
-    assert (slowed["command"], slowed["stall_ms"] >= 300) == ("slow-disk leader 300ms", True), out
+    assert (slowed.command, slowed.stall_ms >= 300) == ("slow-disk leader 300ms", True), out
     assert (refused[0], "the testbed does not run the nodes" in refused[1]) == (1, True), refused
 
 
@@ -315,7 +315,7 @@ def test_a_load_test_event_slows_the_links_of_an_etcd_cluster(tmp_path: Path) ->
     code, out = run(tmp_path, *LOCUST, "-f", str(LOADTESTS), "WriteHeavyUser", *flags.split(), *more)
     assert (code, "event 3, add, is left out: the adapter of etcd" in out) == (0, True), out
     slowed = recording.read(tmp_path / "out").events[1]
-    assert (slowed.events.has_kernel_network, slowed.cost["stall_ms"] >= 200) == (True, True), out
+    assert (slowed.events.has_kernel_network, slowed.cost.stall_ms >= 200) == (True, True), out
 
 
 FORGETFUL = """
@@ -396,10 +396,10 @@ def test_a_manual_pause_is_listed_as_an_event_with_the_measured_stall(
             locust.kill()
     counted = served() - before
     rows = [row.cost for row in recording.read(tmp_path / "out").events]
-    assert "pause n1, by hand" in [row["command"] for row in rows], out
+    assert "pause n1, by hand" in [row.command for row in rows], out
     assert "requirement MISSED: stall<1s (was " in out, out
-    at_least_ms = 1_000 if any(row["delayed_by_generator"] for row in rows) else 1_900
-    assert at_least_ms <= max(row["stall_ms"] or 0 for row in rows) <= at_most_ms, "a request is due every 20 ms"
+    at_least_ms = 1_000 if any(row.held for row in rows) else 1_900
+    assert at_least_ms <= max(row.stall_ms or 0 for row in rows) <= at_most_ms, "a request is due every 20 ms"
     assert int(re.search(r"^kv:set +(\d+)", out, re.M)[1]) == counted == 350, out
 
 

@@ -132,6 +132,6 @@ def test_a_wall_clock_jump_does_not_change_the_results(testbed, tmp_path, step_s
     code, out, kept = load(testbed, "run", *words, script=STEP_THEN_COMMAND, PYTHONPATH=str(tmp_path))
     assert code == 0, out
     assert kept.results[0].all.rate_per_s == pytest.approx(20, rel=0.5)
-    times_s = {row.cost["command"]: row.cost["at_s"] for row in kept.events}
+    times_s = {row.cost.command: row.cost.window.at_s for row in kept.events}
     assert times_s["pause all"] < times_s["resume all, by hand"] < 60
     assert "slept" not in out

@@ -58,8 +58,8 @@ def test_a_load_test_of_the_example_shop_reports_its_events_and_keeps_an_earlier
     assert all(f"\n{start}" in out for start in ("look ", "buy ", "no failures")), out
     assert "was not tested" not in out, out
     paused = recording.read(tmp_path / "out").events[1].cost
-    assert paused["nodes"] == ["n1"]
-    assert float(out.partition("event 1 of 3 at ")[2].split()[0]) == pytest.approx(paused["at_s"], abs=0.06)
+    assert paused.window.nodes == ("n1",)
+    assert float(out.partition("event 1 of 3 at ")[2].split()[0]) == pytest.approx(paused.window.at_s, abs=0.06)
     assert partitions.current_faults(testbed.run_dir).flush_delays_s == {"n1": 0.001}
 
 
@@ -83,7 +83,7 @@ def test_a_node_crash_fails_the_load_test_even_if_locust_was_suspended_at_the_ti
         assert process.wait(2 * PATIENCE_S) == 1
     kept = recording.read(tmp_path / "out")
     assert kept.manifest["missed"][0].startswith("cluster MISSED: n1 crashed")
-    assert {"n1 dies", "start n1, by hand"} <= {row.cost["command"] for row in kept.events}
+    assert {"n1 dies", "start n1, by hand"} <= {row.cost.command for row in kept.events}
     assert "verdict: FAILED" in (tmp_path / "told").read_text()
 
 

@@ -34,8 +34,9 @@ from dkv_harness.experiment.event_list import Event
 from dkv_harness.experiment.event_targets import cluster_of, uses_fuse
 from dkv_harness.experiment.target import Target, adapted_target, dkv_target
 from dkv_harness.faults.injectors.network_kernel import KernelNetwork
-from dkv_harness.results import event_costs, wording
-from dkv_harness.results.event_costs import Cost
+from dkv_harness.results import event_costs, event_table, wording
+from dkv_harness.results.event_result import EventResult
+from dkv_harness.results.kept_events import kept_rows
 from dkv_harness.results.measurements import EventList
 from dkv_harness.results.wording import OURS
 from dkv_harness.systems import registry
@@ -135,12 +136,14 @@ class EventRounds:
                 runner.progress.begin(what, 60 * minutes(self.events, self.window_s, len(left) - place, 1))
                 async with runner.part(what):
                     costs = await self._round(runner, system, kernel, has_fuse)
-                    runner.files.events(event_costs.kept_rows(listed, system, number, costs, costs[0].window.from_s))
-                    runner.progress.say("\n".join([what, *event_costs.lines(costs, costs[0].window.from_s)]))
+                    runner.files.events(kept_rows(listed, system, number, costs, costs[0].window.from_s))
+                    runner.progress.say("\n".join([what, *event_table.lines(costs, costs[0].window.from_s)]))
                     if missed := [cost.error for cost in costs if cost.error]:
                         raise HarnessError(f"{counted(len(missed), 'event')} did not happen: {missed[0]}")
 
-    async def _round(self, runner: Runner, name: str, kernel: KernelNetwork | None, has_fuse: bool) -> list[Cost]:
+    async def _round(
+        self, runner: Runner, name: str, kernel: KernelNetwork | None, has_fuse: bool
+    ) -> list[EventResult]:
         """Start a cluster, run the events under load, and stop it. Its directory is kept if something went wrong."""
         runner.files.nodes.mkdir(exist_ok=True)
         folder = Path(tempfile.mkdtemp(prefix=f"{name.replace(' ', '-')}-", dir=runner.files.nodes))
@@ -185,7 +188,7 @@ class EventRounds:
         driver: EventDriver = EventDriver(
             self.events,
             cluster_of(target),
-            lambda number: say(event_costs.progress(driver.windows, number, driver.windows[0].from_s)),
+            lambda number: say(event_table.progress(driver.windows, number, driver.windows[0].from_s)),
             began_s=time.time(),
             window_s=self.window_s,
             healed_s=min(self.window_s, HEALED_S),

@@ -13,10 +13,12 @@ from statistics import median
 from typing import Any
 
 from dkv_harness.results import wording
-from dkv_harness.results.event_costs import SLOW_S
-from dkv_harness.results.measurements import EventList, EventRow
+from dkv_harness.results.event_result import EventResult
+from dkv_harness.results.kept_events import EventRow
+from dkv_harness.results.measurements import EventList
 from dkv_harness.results.plots import Dots
 from dkv_harness.results.whole_runs import Failures
+from dkv_harness.results.window_counts import SLOW_S
 
 KINDS = ("writes", "reads")
 FIGURES = {
@@ -26,7 +28,7 @@ FIGURES = {
     "p50_ms": "Median latency, ms",
     "failed": "Requests that failed",
 }
-"""The fields of ``event_costs.KindCost`` that get a table, and their headings."""
+"""The fields of ``KindCost`` that get a table, and their headings."""
 FLOODS = "The flood's own requests: successes per second; failures; writes of unknown outcome among those"
 QUIET_SLOW_PER_CENT_MAX = 1.0
 """A system gets a warning if more than this percentage of its requests are slow before the first event.
@@ -59,9 +61,9 @@ class EventTable:
     def rounds(self, system: str) -> int:
         return len({row.round for row in self.rows if row.system == system})
 
-    def costs(self, number: int, system: str) -> list[dict[str, Any]]:
-        """Return the event's results for this system, one dict per round."""
-        return [row.cost for row in self.rows if row.system == system and row.cost["number"] == number]
+    def costs(self, number: int, system: str) -> list[EventResult]:
+        """Return the event's results for this system, one for each round."""
+        return [row.cost for row in self.rows if row.system == system and row.number == number]
 
     def numbers(self, system: str) -> dict[tuple[str, int], int]:
         """Return the numbers of the events that were not skipped for this system, by (command, occurrence).
@@ -72,29 +74,29 @@ class EventTable:
         return {
             (command, commands[: number - 1].count(command)): number
             for number, command in enumerate(commands, 1)
-            if not any(cost["left_out"] for cost in self.costs(number, system))
+            if not any(cost.window.left_out for cost in self.costs(number, system))
         }
 
     def failures(self, number: int, system: str) -> Failures:
         """Return the event's failed and total requests, summed over all rounds."""
         costs = self.costs(number, system)
-        return Failures(sum(sum(cost["failures"].values()) for cost in costs), sum(cost["requests"] for cost in costs))
+        return Failures(sum(cost.failed for cost in costs), sum(cost.requests for cost in costs))
 
     def median(self, number: int, system: str, figure: str, kind: str | None = None) -> float | None:
         """Return the median of the field ``figure`` over the rounds that have it, or None if none does.
 
         ``kind`` is "writes" or "reads", or None for all requests.
         """
-        parts = (cost[kind] if kind else cost for cost in self.costs(number, system))
-        values = [part[figure] for part in parts if part and part[figure] is not None]
-        return median(math.inf if value == "never" else value for value in values) if values else None
+        parts = (getattr(cost, kind) if kind else cost for cost in self.costs(number, system))
+        values = [value for part in parts if part and (value := getattr(part, figure)) is not None]
+        return median(values) if values else None
 
     def text(self, number: int, system: str, figure: str) -> str:
         """Format one table entry as ``sets; gets``, or say why there is no value."""
         costs = self.costs(number, system)
-        if all(cost["left_out"] for cost in costs):
+        if all(cost.window.left_out for cost in costs):
             return LEFT_OUT
-        if all(cost["error"] for cost in costs):
+        if all(cost.error for cost in costs):
             return MISSED
         return "; ".join(_text(self.median(number, system, figure, kind)) for kind in KINDS)
 
@@ -110,13 +112,13 @@ class EventTable:
 
         The values are medians over the rounds. Returns None if no flood ran.
         """
-        rounds = [floods for cost in self.costs(number, system) if (floods := cost.get("floods"))]
+        rounds = [floods for cost in self.costs(number, system) if (floods := cost.window.floods)]
         if not rounds:
             return None
         return {
-            "per_s": median(sum(each["per_s"] for each in floods) for floods in rounds),
-            "failed": median(sum(sum(each["failures"].values()) for each in floods) for floods in rounds),
-            "unknown": median(sum(each["unknown"] for each in floods) for floods in rounds),
+            "per_s": median(sum(each.per_s for each in floods) for floods in rounds),
+            "failed": median(sum(sum(each.failures.values()) for each in floods) for floods in rounds),
+            "unknown": median(sum(each.unknown for each in floods) for floods in rounds),
         }
 
     def flood_grid(self) -> tuple[list[str], list[list[str]]]:
@@ -137,8 +139,8 @@ class EventTable:
         """Yield sentences that say which events were skipped for which system and why, one per system and reason."""
         commands: dict[tuple[str, str], dict[str, None]] = {}
         for row in self.rows:
-            if reason := row.cost["left_out"]:
-                commands.setdefault((row.system, reason), {})[f"`{row.cost['command']}`"] = None
+            if reason := row.cost.window.left_out:
+                commands.setdefault((row.system, reason), {})[f"`{row.cost.command}`"] = None
         for (system, reason), those in commands.items():
             yield f"Left out for {wording.style(system).label}: {', '.join(those)} ({reason})."
 

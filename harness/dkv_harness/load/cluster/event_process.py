@@ -31,7 +31,7 @@ from dkv_harness.experiment.event_list import Event
 from dkv_harness.experiment.event_targets import cluster_of
 from dkv_harness.experiment.target import adapted_target
 from dkv_harness.faults.injectors.network_kernel import KernelNetwork
-from dkv_harness.results.event_costs import EventWindow
+from dkv_harness.results.event_result import EventWindow
 from dkv_harness.runtime.shared_clock import CLOCK
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Node

@@ -19,7 +19,7 @@ from dkv_harness.load.clients.replies import is_write
 from dkv_harness.load.counters import timeline
 from dkv_harness.load.counters.latency import rounded
 from dkv_harness.load.counters.requirement import EVENT_TIMES, Term, is_about
-from dkv_harness.results.event_costs import Cost, EventWindow
+from dkv_harness.results.event_result import EventResult, EventWindow
 from dkv_harness.results.folded_table import FoldedTable
 from dkv_harness.results.request_log import Request, RequestLog, Route
 
@@ -98,7 +98,7 @@ class Folded:
                 yield
         self._thin_out(pauses_s, until_s)
 
-    def finish(self, log: RequestLog, waiting: Iterable[Request], windows: Sequence[EventWindow]) -> list[Cost]:
+    def finish(self, log: RequestLog, waiting: Iterable[Request], windows: Sequence[EventWindow]) -> list[EventResult]:
         """Summarise all remaining requests, and return the table of events with one row for each window.
 
         ``waiting`` has the requests that are still unanswered, which are included too.

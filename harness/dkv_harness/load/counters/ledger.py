@@ -20,7 +20,7 @@ from dkv_harness.load.counters.requirement import Term, counts_failures
 from dkv_harness.load.counters.resources import Quantity, Reading
 from dkv_harness.load.counters.timeline import Timeline, Usage
 from dkv_harness.load.counters.window import MESSAGES_MAX, PAUSE_S_MIN, Window
-from dkv_harness.results.event_costs import EventWindow
+from dkv_harness.results.event_result import EventWindow
 from dkv_harness.results.request_log import Alike, Request, RequestLog
 from dkv_harness.runtime.masking import masked
 

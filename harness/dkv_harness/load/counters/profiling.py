@@ -12,7 +12,7 @@ from dkv_harness.load.counters.resources import Quantity, Reading, Resources, at
 from dkv_harness.load.counters.window import Window
 from dkv_harness.results.causes import Concentration, Diagnosis, NodeProfile, Profile
 from dkv_harness.results.diagnosis.order import diagnose
-from dkv_harness.results.event_costs import EventWindow
+from dkv_harness.results.event_result import EventWindow
 from dkv_harness.results.request_log import Alike
 from dkv_harness.runtime.node_names import listed
 

@@ -17,7 +17,7 @@ from dkv.runtime.memory import parse_size
 from dkv_harness.load.clients import fleet_rows
 from dkv_harness.load.counters.latency import Latencies, spellings
 from dkv_harness.results import causes, wording
-from dkv_harness.results.event_costs import REST, Cost
+from dkv_harness.results.event_result import COLUMNS, FAILED, REST, EventResult, Unit
 from dkv_harness.results.request_log import Route
 from dkv_harness.runtime.masking import masked
 
@@ -25,17 +25,11 @@ EXAMPLE = "p99<20ms,failures<0.1%,rate>2000"
 REQUESTS = ("get", "set", "delete", "scan", "txn", "rmw", "watch", "event")
 RATE = "rate"
 FAILURES = "failures"
-SLOW = "slow"
 STALL = "stall"
 CPU = "cpu"
 MEMORY = "memory"
-EVENT_TIMES = {
-    STALL: "stall_ms",
-    "write-stall": "write_stall_ms",
-    "read-stall": "read_stall_ms",
-    "recovery": "recovery_ms",
-}
-"""Maps each duration that is measured only for events, such as ``stall``, to the name of its field in ``Cost``."""
+EVENT_COLUMNS = {column.term: column for column in COLUMNS if column.term}
+"""The columns of the table of events that a term can limit, by their names in a term."""
 EACH_EVENT = 0
 
 _TERM = re.compile(r"(?:(.+)\.)?([a-z-]+[\d.]*)\s*(<=|>=|<|>|=)\s*(\d{1,12}(?:\.\d+)?|\.\d+)\s*(\S*)")
@@ -44,6 +38,11 @@ _COMMA = re.compile(r',(?=[^"]*(?:"[^"]*"[^"]*)*$)')
 _PERCENTILE = re.compile(r"p[1-9]\d?(\.\d+)?")
 _SIGNS = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge, "=": operator.eq}
 _MICROS = {unit: round(unit_s * 1e6) for unit, unit_s in UNIT_S.items()}
+_ONLY_OF_EVENTS = [
+    name for name in EVENT_COLUMNS if name not in (RATE, FAILURES, "mean", "max") and not _PERCENTILE.fullmatch(name)
+]
+EVENT_TIMES = [name for name in _ONLY_OF_EVENTS if EVENT_COLUMNS[name].unit is Unit.MS]
+"""The durations that are measured only for events, such as ``stall``."""
 
 
 class Term(NamedTuple):
@@ -111,7 +110,7 @@ def _term(text: str) -> Term:
     term = Term(text, None, measure, sign, float(limit), unit)
     if unit not in _MICROS and not math.isnan(limit_s := seconds_in(limit + unit, needs_unit=True)):
         term = term._replace(limit=limit_s, unit="s")  # It has several units, as 1m30s.
-    if name == "events" or (not name and measure in (*EVENT_TIMES, SLOW)):
+    if name == "events" or (not name and measure in _ONLY_OF_EVENTS):
         term = term._replace(event=EACH_EVENT)
     elif name and re.fullmatch(r"[1-9]\d{0,3}", name):
         term = term._replace(event=int(name))
@@ -144,17 +143,21 @@ def _flaw(term: Term) -> str:
     if term.measure in (CPU, MEMORY):
         return _flaw_of_usage(term)
     of_event = term.event is not None
-    if of_event and term.measure == SLOW:
-        is_right = term.unit == "%" and term.sign in (("<", "<=") if term.limit else ("<=", "="))
-        return "" if is_right else "must give the greatest share of slow requests, as in slow<1%"
-    if of_event and term.measure not in (*EVENT_TIMES, "p99"):
-        return f"is not measured for events: there are {', '.join(EVENT_TIMES)}, slow, p99, failures and rate"
+    if of_event and term.measure not in EVENT_COLUMNS:
+        *names, last = dict.fromkeys([*EVENT_TIMES, *EVENT_COLUMNS])
+        return f"is not measured for events: there are {', '.join(names)} and {last}"
+    if of_event and (unit := EVENT_COLUMNS[term.measure].unit) is not Unit.MS:
+        is_right = term.unit == unit and term.sign in (("<", "<=") if term.limit else ("<=", "="))
+        what = "share of" if unit is Unit.PER_CENT else "number of"
+        return (
+            "" if is_right else f"must give the greatest {what} {term.measure} requests, as in {term.measure}<1{unit}"
+        )
     if of_event or term.measure in ("mean", "max") or _PERCENTILE.fullmatch(term.measure):
         is_right = term.sign in ("<", "<=") and term.unit in _MICROS and term.limit > 0
         return (
             "" if is_right else f"must give the longest time, as in {term.measure}<20ms, written as {TIMES_WITH_UNIT}"
         )
-    if term.measure in (*EVENT_TIMES, SLOW):
+    if term.measure in _ONLY_OF_EVENTS:
         return "is not measured for one name: of an event's results only the stall is, as in buy.stall<1s"
     others = "mean, max, failures, rate, cpu and memory"
     return f"names an unknown metric: there are percentiles such as p50 and p99.9, {others}"
@@ -174,7 +177,7 @@ def judge(
     terms: Iterable[Term],
     latencies: Latencies,
     seconds: float,
-    costs: Sequence[Cost] = (),
+    costs: Sequence[EventResult] = (),
     nodes: causes.Nodes | None = None,
     *,
     has_fleet: bool = False,
@@ -213,7 +216,7 @@ def _of_nodes(term: Term, nodes: causes.Nodes) -> Finding:
     return Finding(term, round(value / unit, 6), f" at {node}")
 
 
-def missed_so_far(terms: Iterable[Term], costs: Sequence[Cost]) -> list[Finding]:
+def missed_so_far(terms: Iterable[Term], costs: Sequence[EventResult]) -> list[Finding]:
     """Return the ``--dkv-require`` limits (``terms``) that were already violated during an event of a running test.
 
     ``costs`` has the measurements of each event. Events that have no measurements yet are skipped.
@@ -227,13 +230,13 @@ def missed_so_far(terms: Iterable[Term], costs: Sequence[Cost]) -> list[Finding]
     return [finding for finding in found if finding.value is not None and not finding.held]
 
 
-def _of_events(term: Term, costs: Sequence[Cost], if_silent: float | None) -> Finding:
+def _of_events(term: Term, costs: Sequence[EventResult], if_silent: float | None) -> Finding:
     """Evaluate a term about events. For EACH_EVENT, return the finding of the worst event, or of the row REST.
 
     ``if_silent`` is the value of a window in which the term has nothing to measure.
     """
 
-    def value_in(cost: Cost) -> float | None:
+    def value_in(cost: EventResult) -> float | None:
         value = of_event(term, cost)
         return if_silent if value is None and not cost.window.left_out else value
 
@@ -252,7 +255,7 @@ def _of_events(term: Term, costs: Sequence[Cost], if_silent: float | None) -> Fi
     return max(each, key=lambda found: math.inf if found.value is None else sign * found.value, default=no_event)
 
 
-def _incomplete_row(term: Term, costs: Sequence[Cost]) -> str:
+def _incomplete_row(term: Term, costs: Sequence[EventResult]) -> str:
     """Return the name of an event that ``term`` cannot be checked for, because some of its requests were discarded.
 
     ``costs`` is the table of events. The name may also be that of its row REST. Return "" if no relevant row lacks
@@ -265,18 +268,17 @@ def _incomplete_row(term: Term, costs: Sequence[Cost]) -> str:
     return f"the {REST}" if rest and rest.is_incomplete else ""
 
 
-def of_event(term: Term, cost: Cost) -> float | None:
+def of_event(term: Term, cost: EventResult) -> float | None:
     """Return a term's value in one row of the table of events, or None if there is nothing to measure."""
     if term.name:
         stalls_ms = (ms for route, ms in cost.stalls_ms.items() if term.name in spellings(*route))
         return in_unit(max(stalls_ms, default=None), term)
     if not cost.requests and term.measure not in EVENT_TIMES:
         return None
-    if term.measure == FAILURES:
-        return cost.failures.total() * (100 / cost.requests if term.unit else 1)
-    if term.measure in (RATE, SLOW):
-        return cost.rate_per_s if term.measure == RATE else cost.slow_per_cent
-    return in_unit(getattr(cost, EVENT_TIMES.get(term.measure, "p99_ms")), term)
+    column = EVENT_COLUMNS[term.measure]
+    if column is FAILED and term.unit:
+        return cost.failed * (100 / cost.requests)
+    return in_unit(column.of(cost), term) if column.unit is Unit.MS else column.of(cost)
 
 
 def in_unit(ms: float | None, term: Term) -> float | None:

@@ -19,7 +19,7 @@ from dkv_harness.load.counters.requirement import Finding, Term, judge
 from dkv_harness.load.counters.window import Window
 from dkv_harness.results import percentiles, wording
 from dkv_harness.results.causes import Concentration, Limiter, SlowRequests
-from dkv_harness.results.event_costs import EventWindow
+from dkv_harness.results.event_result import EventWindow
 from dkv_harness.results.request_log import Alike, Route
 
 SLOW_SHARE = 0.5

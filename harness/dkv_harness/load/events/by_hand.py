@@ -23,7 +23,7 @@ from dkv_harness.experiment.event_list import Event
 from dkv_harness.load.counters.timeline import JOINS, LEADERLESS, LEADS, LEAVES, SILENT, STARTING, Span
 from dkv_harness.load.verdict.failures import Disturbances
 from dkv_harness.results import spontaneous
-from dkv_harness.results.event_costs import EventWindow
+from dkv_harness.results.event_result import EventWindow
 from dkv_harness.survey.survey import State
 
 POLLED_LEAD_S = 0.5

@@ -34,8 +34,8 @@ from dkv_harness.load.patches.raised import RAISED
 from dkv_harness.load.verdict import screen
 from dkv_harness.load.verdict.failures import Disturbances
 from dkv_harness.load.verdict.judging import Happened
-from dkv_harness.results import event_costs
-from dkv_harness.results.event_costs import Cost, EventWindow
+from dkv_harness.results import event_table
+from dkv_harness.results.event_result import EventResult, EventWindow
 from dkv_harness.results.measurements import EventList
 from dkv_harness.results.recovery import Normal
 from dkv_harness.results.request_log import Request
@@ -166,7 +166,7 @@ class EventRun:
                     is_in_line = False
                     over.set()
                 elif report.number == 1 or len(order.events) <= screen.EVENT_LINES_MAX:
-                    say(event_costs.progress(self.windows, report.number, order.began_s))
+                    say(event_table.progress(self.windows, report.number, order.began_s))
                 else:
                     say(f", {report.number}" if is_in_line else f"then event {report.number}", end="")
                     is_in_line = True
@@ -230,7 +230,7 @@ class EventRun:
         history = self.judged.check if self.judged else None
         return Happened(windows, self.disturbances(ended_s), history, unused_cluster=unused)
 
-    def listed(self, title: str, rows: Sequence[Cost]) -> EventList | None:
+    def listed(self, title: str, rows: Sequence[EventResult]) -> EventList | None:
         """Return the commands and settings of the events in ``rows``, for the saved results, or None if there are none.
 
         Events that were caused manually are included.
@@ -239,7 +239,7 @@ class EventRun:
         has_kernel, has_fuse = self._cluster.means
         return EventList(title, commands, self._window_s, has_kernel, has_fuse) if commands else None
 
-    def rows_so_far(self) -> list[Cost]:
+    def rows_so_far(self) -> list[EventResult]:
         """Return the table of a running test."""
         now_s = CLOCK.now_s()
         return self._running_table.rows(self._windows(self._ended_s or now_s, self.windows), now_s)

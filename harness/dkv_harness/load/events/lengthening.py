@@ -14,7 +14,8 @@ from typing import NamedTuple
 
 from dkv_harness.experiment.event_driver import TAIL_S
 from dkv_harness.results import recovery
-from dkv_harness.results.event_costs import DISTURBED_SHARE, EventWindow
+from dkv_harness.results.event_costs import DISTURBED_SHARE
+from dkv_harness.results.event_result import EventWindow
 from dkv_harness.results.recovery import SETTLED_S, Normal
 from dkv_harness.results.request_log import Request
 

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from dkv_harness.experiment.event_driver import LEAD_S
 from dkv_harness.results import recovery
 from dkv_harness.results.causes import GENERATOR_SHARE_MAX
-from dkv_harness.results.event_costs import SLOW_S
 from dkv_harness.results.request_log import Request
+from dkv_harness.results.window_counts import SLOW_S
 
 JUDGED_S_MIN = 2.0
 """The minimum duration of load from which its throughput is judged.

@@ -17,7 +17,8 @@ from operator import attrgetter
 from dkv_harness.experiment.event_driver import TAIL_S
 from dkv_harness.load.counters.ledger import Ledger
 from dkv_harness.results import stalls
-from dkv_harness.results.event_costs import REST, Cost, EventWindow, costs
+from dkv_harness.results.event_costs import costs
+from dkv_harness.results.event_result import REST, EventResult, EventWindow
 from dkv_harness.results.request_log import Request, Route
 from dkv_harness.results.window_counts import LongestStalls
 
@@ -42,7 +43,7 @@ class RunningTable:
 
     def __init__(self, ledger: Ledger) -> None:
         self._ledger = ledger
-        self._finished: dict[tuple[float, float | None], Cost] = {}
+        self._finished: dict[tuple[float, float | None], EventResult] = {}
         """By the bounds of the window."""
         self._progress = defaultdict[float, _Progress](_Progress)
         """The rows of the table, keyed by the time at which their window opens."""
@@ -51,7 +52,7 @@ class RunningTable:
         self._unserved: list[Request] = []
         """Of those, the first failure of each window and route that no success has followed yet."""
 
-    def rows(self, windows: Sequence[EventWindow], now_s: float) -> list[Cost]:
+    def rows(self, windows: Sequence[EventWindow], now_s: float) -> list[EventResult]:
         """Return a row for each window. The row REST has all failures that are in no other."""
         if not windows:
             return []
@@ -64,10 +65,12 @@ class RunningTable:
         for row in rows:
             others -= row.failures
         if others:
-            rows[0] = replace(quiet, outside={REST: Cost(EventWindow(REST), failures=others)})
+            rows[0] = replace(quiet, outside={REST: EventResult(EventWindow(REST), failures=others)})
         return rows
 
-    def finished_row(self, window: EventWindow, quiet: Cost | None = None, stalled_until_s: float = 0.0) -> Cost:
+    def finished_row(
+        self, window: EventWindow, quiet: EventResult | None = None, stalled_until_s: float = 0.0
+    ) -> EventResult:
         """Return the row of a window that has ended. The quiet window needs no ``quiet`` row."""
         if known := self._known_row(window):
             return known
@@ -77,7 +80,7 @@ class RunningTable:
         self._finished[window.from_s, window.to_s] = row
         return row
 
-    def _known_row(self, window: EventWindow) -> Cost | None:
+    def _known_row(self, window: EventWindow) -> EventResult | None:
         if row := self._finished.get((window.from_s, window.to_s)):
             return replace(row, window=window)
         folded = self._ledger.folded.table
@@ -85,9 +88,9 @@ class RunningTable:
             return folded.cost(window)
         return None
 
-    def _row(self, window: EventWindow, quiet: Cost | None, now_s: float) -> Cost:
+    def _row(self, window: EventWindow, quiet: EventResult | None, now_s: float) -> EventResult:
         if not window.from_s:
-            return Cost(window)
+            return EventResult(window)
         progress = self._progress[window.from_s]
         has_ended = window.to_s is not None and max(window.to_s, progress.stalled_until_s) <= now_s - TAIL_S
         if has_ended and window.from_s >= self._ledger.folded.table.until_s:
@@ -127,11 +130,6 @@ class RunningTable:
         return by_code
 
 
-def _unfinished_row(window: EventWindow, progress: _Progress) -> Cost:
-    by_kind_ms: dict[bool, float] = {}
-    by_route_ms: dict[Route, float] = {}
-    for (route, is_write), stall_s in progress.stalls.net_s.items():
-        by_kind_ms[is_write] = max(stall_s * 1e3, by_kind_ms.get(is_write, 0))
-        by_route_ms[route] = max(stall_s * 1e3, by_route_ms.get(route, 0))
+def _unfinished_row(window: EventWindow, progress: _Progress) -> EventResult:
     failures = progress.failures + progress.recent_failures
-    return Cost(window, failures=failures, waiting_ms=by_kind_ms, stalls_ms=by_route_ms, is_unfinished=True)
+    return EventResult(window, failures=failures, is_unfinished=True).with_stalls(progress.stalls.net_s)

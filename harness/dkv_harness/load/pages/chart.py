@@ -30,7 +30,7 @@ from dkv_harness.load.pages.drawing import (
     text,
 )
 from dkv_harness.results import wording
-from dkv_harness.results.event_costs import Cost
+from dkv_harness.results.event_result import EventResult
 from dkv_harness.results.stalls_by_name import NAME_CHARACTERS_MAX
 from dkv_harness.runtime.node_names import by_number
 
@@ -84,7 +84,7 @@ def caption(timeline: Timeline) -> str:
     )
 
 
-def svg(timeline: Timeline, rows: Sequence[Cost] = ()) -> str:
+def svg(timeline: Timeline, rows: Sequence[EventResult] = ()) -> str:
     """Draw throughput, latency, the events as numbered marks, and a lane for each node. The height has a limit.
 
     The timeline must have at least one poll of the cluster; ``rows`` is the table of events.

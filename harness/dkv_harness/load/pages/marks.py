@@ -10,7 +10,7 @@ from html import escape
 from dkv.notation import counted
 from dkv_harness.load.counters.timeline import Condition, Span
 from dkv_harness.load.pages.drawing import AMBER, CHARACTER, ON_COLOUR, RIGHT, SMALL, WIDTH, Axis, bar, text
-from dkv_harness.results.event_costs import Cost
+from dkv_harness.results.event_result import EventResult
 from dkv_harness.results.wording import truncated
 
 HEIGHT = 22
@@ -49,7 +49,7 @@ class Mark:
     right: float
 
 
-def events_of(rows: Sequence[Cost]) -> list[Event]:
+def events_of(rows: Sequence[EventResult]) -> list[Event]:
     """Return the events in the table ``rows`` that have begun, sorted by time.
 
     They need sorting because the table lists manually caused events last.
@@ -58,7 +58,7 @@ def events_of(rows: Sequence[Cost]) -> list[Event]:
     return sorted(events, key=lambda event: event.at_s)
 
 
-def _event(number: int, row: Cost) -> Event:
+def _event(number: int, row: EventResult) -> Event:
     window = row.window
     from_s = min(row.disturbed_from_s or math.inf, window.at_s)
     recovered_s = min(window.at_s + (row.recovery_ms or 0) / 1e3, window.to_s or math.inf)

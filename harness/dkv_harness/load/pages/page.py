@@ -21,8 +21,8 @@ from dkv_harness.load.pages import chart, drawing
 from dkv_harness.load.verdict import profile_text
 from dkv_harness.load.verdict.verdict import CLOSED_LOOP, FAILED, PASSED, Verdict
 from dkv_harness.report import theme
-from dkv_harness.results import event_costs, record, stalls_by_name, wording
-from dkv_harness.results.event_costs import Cost
+from dkv_harness.results import event_result, event_table, record, stalls_by_name, wording
+from dkv_harness.results.event_result import EventResult, Unit, numbered
 from dkv_harness.results.record import Affects, Result
 from dkv_harness.runtime.masking import masked
 from dkv_harness.survey.survey import Health
@@ -35,6 +35,7 @@ GREEN = drawing.GREEN
 AMBER = drawing.AMBER
 HEALTH_COLOURS = {Health.HEALTHY: GREEN, Health.DEGRADED: AMBER, None: drawing.GREY}
 """The colour of the headline for each health. Any other health is red."""
+STALLS_BY_KIND = event_result.BY_KEY["write_stall_ms"], event_result.BY_KEY["read_stall_ms"]
 GUARDED_OPTIONS = (
     *("dkv_run_dir", "dkv_system", "locustfile", "config", "config_users", "html_file", "json_file", "csv_prefix"),
     *("logfile", "tls_cert", "tls_key", "build_path", "dkv_nodes"),
@@ -116,7 +117,7 @@ def refusal(reason: str, last_section: str) -> str:
     return banner("The test did not start", [reason, *below]) + last_section
 
 
-def latest_event(rows: Sequence[Cost]) -> str:
+def latest_event(rows: Sequence[EventResult]) -> str:
     """Render the latest event's stall and failures, with a link to the table, which is below Locust's statistics."""
     begun = [(row.window.at_s, number) for number, row in enumerate(rows) if number and row.window.at_s]
     if not begun:
@@ -125,7 +126,7 @@ def latest_event(rows: Sequence[Cost]) -> str:
     row = rows[number]
     stall = "no requests" if row.stall_ms is None else f"stall {wording.duration(row.stall_ms)}"
     costs = f"{stall}, {counted(row.failures.total(), 'failure')}{' so far' if row.is_unfinished else ''}"
-    failed = sum(each.failures.total() for _, each in event_costs.numbered(rows))
+    failed = sum(each.failures.total() for _, each in numbered(rows))
     in_all = f" ({counted(failed, 'failure')} in all)" if failed > row.failures.total() else ""
     return (
         f'<div class="dkv"><p class="latest"><span>Event {number}, {escape(row.window.title)}:</span> '
@@ -189,7 +190,7 @@ def _profile_section(timeline: Timeline, result: Result) -> str:
 
 def section(
     timeline: Timeline,
-    rows: Sequence[Cost],
+    rows: Sequence[EventResult],
     result: Result | None = None,
     *,
     is_closed_loop: bool = False,
@@ -205,7 +206,7 @@ def section(
     events = ""
     if rows:
         events = _events(rows, timeline.zero_s, result)
-        notes.append(_sentences([event_costs.LEGEND, "the events' longest stall is marked"]))
+        notes.append(_sentences([event_table.LEGEND, "the events' longest stall is marked"]))
     if rows and is_closed_loop:
         notes.append(_sentences([CLOSED_LOOP]))
     details = _details("notes", "Notes on the chart and the columns", paragraphs(notes))
@@ -232,26 +233,29 @@ def _sentences(lines: Iterable[str]) -> str:
     return " ".join(f"{line[0].upper()}{line[1:]}." for line in lines)
 
 
-def _events(rows: Sequence[Cost], zero_s: float, result: Result | None) -> str:
+def _events(rows: Sequence[EventResult], zero_s: float, result: Result | None) -> str:
     """Render the table of events, followed by the notes that apply to this test's rows."""
     mark = record.mark(Affects.EVENTS, [result] if result else [])
-    remarks = [_sentences(event_costs.remarks(rows)), record.MARK_LEGEND if mark else ""]
+    remarks = [_sentences(event_table.remarks(rows)), record.MARK_LEGEND if mark else ""]
     by_name = stalls_by_name.grid(rows)
     tables = _table(rows, zero_s, mark) + (grid(by_name) if by_name else "")
     return f"<h2>Events</h2>{tables}{paragraphs(filter(None, remarks))}"
 
 
-def _table(rows: Sequence[Cost], zero_s: float, mark: str) -> str:
+def _table(rows: Sequence[EventResult], zero_s: float, mark: str) -> str:
     worst_ms = max((row.stall_ms or 0 for row in rows[1:]), default=0)
-    marks = dict.fromkeys(("write stall", "read stall", "p99", "recovery"), mark)
-    markup = "<tr>" + "".join(f"<th>{title}{marks.get(title, '')}</th>" for title in event_costs.TITLES)
-    for number, row in event_costs.numbered(rows):
-        stalls_ms = {"write stall": row.write_stall_ms, "read stall": row.read_stall_ms} if number else {}
-        markup += "</tr><tr>"
-        for title, text in zip(event_costs.TITLES, map(escape, event_costs.cells(number, row, zero_s)), strict=True):
-            if stalls_ms.get(title) == worst_ms:
+    fields = event_table.fields_of(zero_s)
+    markup = "<tr><th></th><th>event</th>"
+    for field in fields:
+        is_time = field.column and field.column.unit is Unit.MS
+        markup += f"<th>{field.title}{mark if is_time else ''}</th>"
+    for number, row in numbered(rows):
+        markup += f"</tr><tr><td>{number or ''}</td><td>{escape(row.window.title)}</td>"
+        for field in fields:
+            text = escape((field.page_text or field.text)(row))
+            if number and field.column and field.column in STALLS_BY_KIND and field.column.of(row) == worst_ms:
                 markup += f"<td><mark>{text}</mark></td>"
-            elif title == "failures" and row.failures:
+            elif field.column is event_result.FAILED and row.failures:
                 markup += f'<td class="failed">{text}</td>'
             else:
                 markup += f"<td>{text}</td>"

@@ -37,7 +37,7 @@ from dkv_harness.load.verdict.differences import Subject
 from dkv_harness.load.verdict.verdict import FAILED, PASSED, Verdict
 from dkv_harness.report import fields, theme
 from dkv_harness.results import plots, record, statistics, wording
-from dkv_harness.results.event_costs import kept_rows
+from dkv_harness.results.kept_events import kept_rows
 from dkv_harness.results.measurements import (
     DEFINITIONS,
     FAULTS,
@@ -51,7 +51,7 @@ from dkv_harness.results.measurements import (
 )
 from dkv_harness.results.plots import Curves, Line, Point
 from dkv_harness.results.record import Affects, Requests
-from dkv_harness.results.recording import FIGURES, MANIFEST, RESULT, SAMPLES, RunFiles, write_atomically
+from dkv_harness.results.recording import FIGURES, MANIFEST, RESULT, SAMPLES, RunFiles, encode_result, write_atomically
 from dkv_harness.results.request_log import RequestLog, title_of
 from dkv_harness.runtime.masking import masked
 from dkv_harness.workloads import ycsb
@@ -172,7 +172,7 @@ def write(path: Path, outcome: Outcome) -> None:
         DEFINITIONS: {HIGHEST_RATE: 2},
     }
     files = RunFiles(path, outcome.manifest | judged)
-    write_atomically(path / RESULT, msgspec.json.encode(result) + b"\n")
+    write_atomically(path / RESULT, encode_result(result))
     for sample in samples(outcome):
         files.sample(sample)
     if outcome.verdict.steps:

@@ -20,7 +20,7 @@ from gevent import GreenletExit, getcurrent
 
 from dkv_harness.load.counters.calls import CALLS, Name, wait_of
 from dkv_harness.load.counters.window import STREAMS
-from dkv_harness.results.event_costs import SLOW_S
+from dkv_harness.results.window_counts import SLOW_S
 
 
 def follow(response: Any, method: str, name: Name, user: Any) -> None:

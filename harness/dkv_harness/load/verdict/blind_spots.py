@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from dkv.notation import counted
 from dkv_harness.load.counters.ledger import Ledger
-from dkv_harness.results.event_costs import EventWindow
+from dkv_harness.results.event_result import EventWindow
 from dkv_harness.results.record import Affects, Caveat
 from dkv_harness.runtime.node_names import listed
 

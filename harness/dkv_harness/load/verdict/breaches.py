@@ -12,7 +12,7 @@ from dkv_harness.load.clients import fleet_rows
 from dkv_harness.load.counters.guarantees import LOSSES, VIOLATIONS, Breach
 from dkv_harness.load.counters.requirement import EACH_EVENT, FAILURES, Term, counts_failures
 from dkv_harness.load.verdict.verdict import Cause, Reason
-from dkv_harness.results.event_costs import EventWindow
+from dkv_harness.results.event_result import EventWindow
 
 
 def reasons(breaches: Counter[Breach], terms: Sequence[Term], windows: Sequence[EventWindow]) -> Iterator[Reason]:

@@ -6,27 +6,24 @@ row has the needed value. Otherwise the value is computed from the individual re
 
 from __future__ import annotations
 
-import math
 from bisect import bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 
 from dkv_harness.load.counters import requirement
 from dkv_harness.load.counters.latency import rounded, spellings
-from dkv_harness.load.counters.requirement import EACH_EVENT, FAILURES, RATE, Finding, Term
+from dkv_harness.load.counters.requirement import EACH_EVENT, Finding, Term
 from dkv_harness.results import percentiles, stalls_by_name
-from dkv_harness.results.event_costs import Cost
-from dkv_harness.results.record import EventResult, TermResult
+from dkv_harness.results.event_result import EventResult, TermResult
 from dkv_harness.results.request_log import Alike, Route
 
 Histograms = Mapping[Route, Counter[int]]
 """The latencies of each route, in microseconds."""
 
 
-def results(terms: Sequence[Term], costs: Sequence[Cost], requests: Iterable[Alike]) -> list[EventResult]:
-    """Return an ``EventResult`` for each row of the table of events. The first is that of the quiet
-    (baseline) window.
-    """
+def results(terms: Sequence[Term], costs: Sequence[EventResult], requests: Iterable[Alike]) -> list[EventResult]:
+    """Return the rows of the table of events with their terms, and with each route under its title in all rows."""
     needs_requests = any(term.limit_ms and not _is_in_row(term) for term in terms)
     histograms = _histograms(costs, requests if needs_requests else ())
     stalls_ms = stalls_by_name.of_rows(costs)
@@ -36,26 +33,12 @@ def results(terms: Sequence[Term], costs: Sequence[Cost], requests: Iterable[Ali
     ]
 
 
-def _result(cost: Cost, findings: Iterable[Finding], stalls_ms: Mapping[str, float]) -> EventResult:
-    window = cost.window
-    terms = {
-        finding.term.text: TermResult(finding.held, "never" if math.isinf(finding.value) else finding.value)
-        for finding in findings
-        if finding.value is not None
-    }
-    return EventResult(
-        cost.command,
-        stall_ms="never" if cost.stall_ms == math.inf else cost.stall_ms,
-        recovery_ms="never" if cost.recovery_ms == math.inf else cost.recovery_ms,
-        command_ms=1e3 * (window.done_s - window.at_s) if window.done_s > window.at_s and not window.error else None,
-        p50_ms=cost.p50_ms,
-        p99_ms=cost.p99_ms,
-        terms=terms,
-        stalls_ms={name: "never" if ms == math.inf else ms for name, ms in stalls_ms.items()},
-    )
+def _result(cost: EventResult, findings: Iterable[Finding], stalls_ms: Mapping[str, float]) -> EventResult:
+    terms = {each.term.text: TermResult(each.held, each.value) for each in findings if each.value is not None}
+    return replace(cost, terms=terms, stalls_ms={(title, ""): ms for title, ms in stalls_ms.items()})
 
 
-def _findings(terms: Iterable[Term], number: int, cost: Cost, histograms: Histograms) -> list[Finding]:
+def _findings(terms: Iterable[Term], number: int, cost: EventResult, histograms: Histograms) -> list[Finding]:
     if cost.is_incomplete:
         return []
     own = [term for term in terms if term.event in (None, EACH_EVENT, number)]
@@ -63,10 +46,10 @@ def _findings(terms: Iterable[Term], number: int, cost: Cost, histograms: Histog
 
 
 def _is_in_row(term: Term) -> bool:
-    return term.event is not None or (not term.name and term.measure in ("p99", RATE, FAILURES))
+    return term.event is not None or (not term.name and term.measure in requirement.EVENT_COLUMNS)
 
 
-def _value(term: Term, cost: Cost, histograms: Histograms) -> float | None:
+def _value(term: Term, cost: EventResult, histograms: Histograms) -> float | None:
     if _is_in_row(term):
         return requirement.of_event(term, cost)
     if not term.limit_ms:  # No window counts the throughput or the failures of one name.
@@ -80,7 +63,7 @@ def _value(term: Term, cost: Cost, histograms: Histograms) -> float | None:
     return None if took_us is None else requirement.in_unit(took_us / 1e3, term)
 
 
-def _histograms(costs: Sequence[Cost], requests: Iterable[Alike]) -> Sequence[Histograms]:
+def _histograms(costs: Sequence[EventResult], requests: Iterable[Alike]) -> Sequence[Histograms]:
     """Return the latencies of the requests that were due in each row's window."""
     found = [defaultdict[Route, Counter[int]](Counter) for _ in costs]
     numbers = [number for number, cost in enumerate(costs) if cost.requests]

@@ -14,12 +14,16 @@ from dkv_harness.load.counters.ledger import Ledger
 from dkv_harness.load.counters.requirement import EACH_EVENT, EVENT_TIMES, Finding, Term, is_about
 from dkv_harness.load.verdict import table
 from dkv_harness.results import stalls, wording
-from dkv_harness.results.event_costs import Cost
+from dkv_harness.results.event_result import EventResult
 from dkv_harness.results.request_log import Request
 
 
 def of_terms(
-    findings: Sequence[Finding], ledger: Ledger, waiting: list[Request], costs: Sequence[Cost], unused_cluster: str
+    findings: Sequence[Finding],
+    ledger: Ledger,
+    waiting: list[Request],
+    costs: Sequence[EventResult],
+    unused_cluster: str,
 ) -> Iterator[str]:
     """Yield a warning for each ``--dkv-require`` limit on events that was met, but with too few requests to prove it.
 
@@ -47,7 +51,7 @@ def of_machine(findings: Sequence[Finding], cores: Cores) -> Iterator[str]:
         yield f"the recovery time may be due to {cores.cause()}; lower the load, or free some cores"
 
 
-def _of_sparse(term: Term, ordered: Sequence[Request], costs: Sequence[Cost]) -> Iterator[str]:
+def _of_sparse(term: Term, ordered: Sequence[Request], costs: Sequence[EventResult]) -> Iterator[str]:
     """Yield a warning if requests were so far apart that a stall as long as ``term`` allows could have gone
     unnoticed.
     """

@@ -13,11 +13,11 @@ from dkv_harness.load.clients.replies import UNANSWERED
 from dkv_harness.load.counters.folding import as_requests
 from dkv_harness.load.counters.ledger import Ledger
 from dkv_harness.results import event_costs
-from dkv_harness.results.event_costs import REST, Cost, EventWindow
-from dkv_harness.results.request_log import Request
+from dkv_harness.results.event_result import REST, EventResult, EventWindow
+from dkv_harness.results.request_log import Request, Route
 
 
-def rows(ledger: Ledger, waiting: list[Request], windows: Sequence[EventWindow]) -> list[Cost]:
+def rows(ledger: Ledger, waiting: list[Request], windows: Sequence[EventWindow]) -> list[EventResult]:
     """Return a row for each window. ``waiting`` has the open requests.
 
     Locust times a streamed answer only up to its headers, so the pauses of its body are added as stalls.
@@ -29,12 +29,12 @@ def rows(ledger: Ledger, waiting: list[Request], windows: Sequence[EventWindow])
     waits = [*waiting, *silences(ledger), *paused]
     quiet, *others = (_with_waits(row, waits) for row in costs)
     if in_rest := [(each.took_s, each) for each in paused if _is_in_rest(each.began_s, windows)]:
-        rest = _with_stalls(quiet.outside.get(REST, Cost(EventWindow(REST))), in_rest)
+        rest = _with_stalls(quiet.outside.get(REST, EventResult(EventWindow(REST))), in_rest)
         quiet = replace(quiet, outside={**quiet.outside, REST: rest})
     return [quiet, *others]
 
 
-def _of_requests(ledger: Ledger, waiting: list[Request], windows: Sequence[EventWindow]) -> list[Cost]:
+def _of_requests(ledger: Ledger, waiting: list[Request], windows: Sequence[EventWindow]) -> list[EventResult]:
     if ledger.folded.is_used:
         return ledger.folded.finish(ledger.log, waiting, windows)
     if not windows:
@@ -52,7 +52,7 @@ def silences(ledger: Ledger) -> list[Request]:
     return [ledger.as_open_request(wait) for wait in ledger.silent]
 
 
-def _with_waits(row: Cost, waits: Sequence[Request]) -> Cost:
+def _with_waits(row: EventResult, waits: Sequence[Request]) -> EventResult:
     """Return ``row`` of the table of events, with each of ``waits`` that overlaps its window counted as a stall.
 
     A finished wait counts only from the start of the window.
@@ -71,13 +71,12 @@ def _with_waits(row: Cost, waits: Sequence[Request]) -> Cost:
     return replace(_with_stalls(row, own), recovery_ms=recovery_ms)
 
 
-def _with_stalls(row: Cost, stalls_s: Iterable[tuple[float, Request]]) -> Cost:
-    waiting_ms: dict[bool, float] = {}
-    stalls_ms = {**row.stalls_ms}
+def _with_stalls(row: EventResult, stalls_s: Iterable[tuple[float, Request]]) -> EventResult:
+    longest_s: dict[tuple[Route, bool], float] = {}
     for stall_s, wait in stalls_s:
-        waiting_ms[wait.is_write] = max(stall_s * 1e3, waiting_ms.get(wait.is_write, 0))
-        stalls_ms[wait.route] = max(stall_s * 1e3, stalls_ms.get(wait.route, 0))
-    return replace(row, waiting_ms=waiting_ms, stalls_ms=stalls_ms)
+        key = wait.route, wait.is_write
+        longest_s[key] = max(stall_s, longest_s.get(key, 0))
+    return row.with_stalls(longest_s)
 
 
 def _is_in_rest(at_s: float, windows: Sequence[EventWindow]) -> bool:

@@ -27,8 +27,9 @@ from dkv_harness.load.pacing.limit import Step
 from dkv_harness.load.verdict import by_window, profile_text
 from dkv_harness.load.verdict.differences import Difference, Subject
 from dkv_harness.load.verdict.screen import Line, Rank, lines
-from dkv_harness.results import event_costs, stalls_by_name
+from dkv_harness.results import event_table, stalls_by_name
 from dkv_harness.results.causes import Profile
+from dkv_harness.results.event_result import REST, WARM_UP, EventResult, numbered
 from dkv_harness.results.load_record import LoadRecord
 from dkv_harness.results.record import Affects, Caveat, FailureMessage, Result
 from dkv_harness.runtime.masking import masked
@@ -93,7 +94,7 @@ class Verdict:
     window: Window
     reasons: Sequence[Reason]
     findings: Sequence[Finding] = ()
-    costs: Sequence[event_costs.Cost] = ()
+    costs: Sequence[EventResult] = ()
     """The table of events."""
     steps: Sequence[Step] = ()
     history: Check | None = None
@@ -126,7 +127,7 @@ class Verdict:
     @property
     def _all_caveats(self) -> list[Caveat]:
         """The ``caveats``, and the warnings of the events' commands, which a terminal shows below their table."""
-        of_events = (Caveat(masked(text), (Affects.EVENTS,)) for text in event_costs.event_warnings(self.costs))
+        of_events = (Caveat(masked(text), (Affects.EVENTS,)) for text in event_table.event_warnings(self.costs))
         return [*self.caveats, *of_events]
 
     @property
@@ -255,19 +256,19 @@ class Verdict:
         """Return the lines of the table of events, if there is one. Its times count from ``zero_s``."""
         if not any(cost.requests for cost in self.costs):
             return []
-        ranks = [Rank.ALWAYS] * len(event_costs.HEAD)
-        for _, row in event_costs.numbered(self.costs):
-            is_outside = row.command in (event_costs.WARM_UP, event_costs.REST)
+        ranks = [Rank.ALWAYS] * event_table.HEAD_LINES
+        for _, row in numbered(self.costs):
+            is_outside = row.command in (WARM_UP, REST)
             ranks.append(Rank.OUTSIDE_WINDOWS if is_outside and not row.failures else Rank.ALWAYS)
         found = [
             *lines(Rank.FIGURES, ""),
-            *map(Line, ranks, event_costs.grid(self.costs, zero_s)),
-            *lines(Rank.ALWAYS, event_costs.LEGEND),
-            *lines(Rank.CODES, *event_costs.wrapped(event_costs.cut_off(self.costs))),
-            *lines(Rank.ALWAYS, *event_costs.wrapped(event_costs.event_remarks(self.costs))),
+            *map(Line, ranks, event_table.grid(self.costs, zero_s)),
+            *lines(Rank.ALWAYS, event_table.LEGEND),
+            *lines(Rank.CODES, *event_table.wrapped(event_table.cut_off(self.costs))),
+            *lines(Rank.ALWAYS, *event_table.wrapped(event_table.event_remarks(self.costs))),
         ]
         if Cause.NO_LOAD not in self.causes:
-            found += lines(Rank.ALWAYS, *event_costs.wrapped(event_costs.generator_remarks(self.costs)))
+            found += lines(Rank.ALWAYS, *event_table.wrapped(event_table.generator_remarks(self.costs)))
         if self.plan.is_closed_loop:
             found += lines(Rank.ALWAYS, CLOSED_LOOP)
         if by_name := stalls_by_name.grid(self.costs):
