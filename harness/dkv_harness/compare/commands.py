@@ -11,9 +11,9 @@ from typing import Any
 
 import msgspec
 
-from dkv_harness.compare import comparison, curves, history, trend
-from dkv_harness.compare.comparison import Comparison
+from dkv_harness.compare import comparison, curves, formatting, history, trend
 from dkv_harness.compare.history import History, Kept
+from dkv_harness.compare.rows import Comparison
 from dkv_harness.errors import Refused, UsageError, how_to_install
 from dkv_harness.exits import Results
 from dkv_harness.results import recording
@@ -29,7 +29,7 @@ def compare(before: Path, after: Path, *, as_json: bool, thresholds: Thresholds 
     else:
         runs = recording.read(before), recording.read(after)
         found = comparison.compare(*runs, Random(runs[0].seed), thresholds)
-    print(msgspec.json.encode(_document(found, found.undecided)).decode() if as_json else comparison.text(found))
+    print(msgspec.json.encode(_document(found, found.undecided)).decode() if as_json else formatting.text(found))
     return found.exit_code
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from random import Random
 
 from dkv_harness.compare import comparison, pooling
-from dkv_harness.compare.comparison import ComparedRow, Comparison
+from dkv_harness.compare.rows import ComparedRow, Comparison
 from dkv_harness.errors import Refused
 from dkv_harness.measure.files import CSV, ROUNDS, SEARCH
 from dkv_harness.results import recording

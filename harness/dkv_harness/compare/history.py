@@ -17,8 +17,8 @@ from typing import NamedTuple
 
 from dkv.errors import CompareExit
 from dkv.notation import counted
-from dkv_harness.compare import comparison, pooling
-from dkv_harness.compare.comparison import ComparedRow, Comparison
+from dkv_harness.compare import comparison, formatting, pooling, settings
+from dkv_harness.compare.rows import ComparedRow, Comparison
 from dkv_harness.results import changes, disturbances, spontaneous, statistics
 from dkv_harness.results.changes import DEFAULTS, RATE_UNIT, Change, Thresholds
 from dkv_harness.results.record import Result
@@ -121,7 +121,7 @@ def judge(tests: Sequence[Kept], thresholds: Thresholds = DEFAULTS) -> History:
             entries.append(Entry(name, None, Status.NO_RESULT, "the directory holds no result of a load test"))
             continue
         judged = _as_judged(run)
-        if differences := comparison.different_settings(judged, last):
+        if differences := settings.different_settings(judged, last):
             entries.append(Entry(name, run, Status.OTHER_SETTINGS, differences))
             continue
         if is_accepted:
@@ -192,6 +192,6 @@ def _status(run: Recording, found: Comparison | None, *, is_accepted: bool) -> t
 
 def _changes(rows: Sequence[ComparedRow]) -> str:
     """Describe the first of the rows, and count the others."""
-    what, _, before, after, *_ = comparison.texts(rows[0])
+    what, _, before, after, *_ = formatting.texts(rows[0])
     others = f", and {counted(len(rows) - 1, 'other result')}" if rows[1:] else ""
     return f"{what}: {before} → {after}{others}"

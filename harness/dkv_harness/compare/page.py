@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dkv.errors import CompareExit
 from dkv.notation import counted
-from dkv_harness.compare import comparison, trend
+from dkv_harness.compare import formatting, trend
 from dkv_harness.compare.history import History
 from dkv_harness.load.pages import page as pages
 from dkv_harness.results import plots
@@ -24,7 +24,7 @@ def render(history: History) -> str:
         f'<div class="dkv"><h2>Runs</h2>{tests}</div>',
     ]
     if found := history.last.comparison:
-        lines = [comparison.HEAD, *map(comparison.texts, found.rows)]
+        lines = [formatting.HEAD, *map(formatting.texts, found.rows)]
         # The verdict is first, since a long description scrolls the last columns out of view.
         rows = pages.grid([(verdict, what, a, b, ratio) for what, _, a, b, ratio, _, verdict in lines])
         notes = pages.paragraphs([f"A is {found.a.name}, and B is {found.b.name}.", *found.warnings])

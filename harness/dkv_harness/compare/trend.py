@@ -9,7 +9,7 @@ from typing import Any
 from dkv.errors import CompareExit
 from dkv.notation import counted
 from dkv_harness.bench.events.tables import tables_of
-from dkv_harness.compare import comparison
+from dkv_harness.compare import formatting
 from dkv_harness.compare.history import Entry, History, Status
 from dkv_harness.results import record, whole_runs, wording
 from dkv_harness.results.plots import Curves, Line, Point
@@ -133,7 +133,7 @@ def text(history: History) -> str:
     """Format the history for a terminal: the tests, the last one beside its baseline, and the verdict."""
     lines = [*table(cells(history), 2), *(clean(f"note: {reason}") for reason in reasons(history)), ""]
     if history.last.comparison:
-        lines.append(comparison.text(history.last.comparison))
+        lines.append(formatting.text(history.last.comparison))
     verdict, sentences = conclusion(history)
     return "\n".join([*lines, clean(f"{verdict}: {' '.join(sentences)}")])
 

@@ -10,9 +10,11 @@ from typing import Any
 import msgspec
 import pytest
 from dkv_harness.bench import machine_speed
-from dkv_harness.compare import comparison
-from dkv_harness.compare.comparison import Change, Comparison, compare, text
-from dkv_harness.results.changes import Thresholds
+from dkv_harness.compare import formatting
+from dkv_harness.compare.comparison import compare
+from dkv_harness.compare.formatting import text
+from dkv_harness.compare.rows import Comparison
+from dkv_harness.results.changes import Change, Thresholds
 from dkv_harness.results.event_result import EventResult, EventWindow
 from dkv_harness.results.measurements import Figure, Loop, Sample
 from dkv_harness.results.record import Affects, Caveat, Requests, Result
@@ -208,7 +210,7 @@ def test_runs_without_a_common_dkv_result_exit_with_2() -> None:
     found = compare(run("a", ()), run("b"), Random(1))
     assert (found.rows, found.exit_code) == ((), 2)
     assert "no result of dkv is in both runs" in text(found)
-    assert comparison.HEAD[0] in text(found)
+    assert formatting.HEAD[0] in text(found)
 
 
 def rounds(*rates: int, after_s: float = 0) -> tuple[Sample, ...]:

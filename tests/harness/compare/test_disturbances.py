@@ -5,7 +5,8 @@ from random import Random
 
 import msgspec
 import pytest
-from dkv_harness.compare.comparison import compare, text
+from dkv_harness.compare.comparison import compare
+from dkv_harness.compare.formatting import text
 from dkv_harness.results import disturbances
 from dkv_harness.results.causes import Diagnosis, Limiter, Profile
 from dkv_harness.results.changes import Change

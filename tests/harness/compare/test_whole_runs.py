@@ -9,7 +9,8 @@ from random import Random
 from typing import Any
 
 import pytest
-from dkv_harness.compare.comparison import compare, text
+from dkv_harness.compare.comparison import compare
+from dkv_harness.compare.formatting import text
 from dkv_harness.results import statistics, whole_runs
 from dkv_harness.results.changes import Thresholds
 from dkv_harness.results.event_costs import costs

@@ -5,7 +5,7 @@ from dataclasses import replace
 from random import Random
 
 import pytest
-from dkv_harness.compare import comparison, curves
+from dkv_harness.compare import comparison, curves, formatting
 from dkv_harness.errors import Refused
 from dkv_harness.history.records import Check, Validity
 from dkv_harness.load.counters.ledger import Ledger
@@ -95,7 +95,7 @@ def test_every_warning_appears_in_all_output_formats_of_a_load_test(tmp_path):
     top = (tmp_path / results.PAGE).read_text().partition("<table")[0]
     curve = curve_of(run)
     views = [verdict.conclusion(), run.manifest, top, tables.text(curve), *tables.records(curve)]
-    for view in (*views, comparison.text(compared(run, run))):
+    for view in (*views, formatting.text(compared(run, run))):
         assert "Locust fell behind schedule" in str(view)
         assert "--dkv-zipf has no effect" in str(view)
     assert compared(run, run).exit_code == 0
