@@ -1,7 +1,7 @@
 """Judges the last of a series of load tests against the earlier ones that have the same settings. Pure.
 
 The earlier tests that count are the *baseline*. The last test is compared with their median by the rules for two
-tests, and a result has regressed only if it is also worse than in each of them.
+tests, and a result has regressed only if it is also worse than in each of the latest RECENT_TESTS of them.
 
 Each earlier test is judged in the same way against those before it, and counts only if it passed, was undisturbed, and
 was no regression. So a slowdown stays a regression until it is repaired, or until a user accepts a slow test.
@@ -26,6 +26,12 @@ from dkv_harness.results.recording import Recording
 
 STRETCHES_MAX = 20
 """The stretches from which the baseline's noise is estimated. The time for an interval grows with their number."""
+
+RECENT_TESTS = 5
+"""How many of the baseline's latest tests a regression must be worse than.
+
+They show the noise of the machine. With all of them, one slow test would hide every regression up to its level.
+"""
 
 Values = dict[tuple[str, str], float]
 """A test's results, by the ``what`` and the ``unit`` of their rows."""
@@ -152,15 +158,15 @@ def _against(baseline: Sequence[tuple[Recording, Values]], run: Recording, thres
         found = comparison.of_limits(median, run, thresholds)
     else:
         found = comparison.compare(median, run, Random(0), thresholds)
-    rows = [_within_history(row, [values for _, values in baseline], thresholds) for row in found.rows]
+    rows = [_within_history(row, [values for _, values in baseline[-RECENT_TESTS:]], thresholds) for row in found.rows]
     return comparison.with_rows(found, rows, thresholds)
 
 
-def _within_history(row: ComparedRow, baseline: Sequence[Values], thresholds: Thresholds) -> ComparedRow:
-    """Withdraw a row's regression unless its value is worse than in each test of the baseline."""
+def _within_history(row: ComparedRow, recent: Sequence[Values], thresholds: Thresholds) -> ComparedRow:
+    """Withdraw a row's regression unless its value is worse than in each of the ``recent`` tests."""
     if row.verdict not in (Change.SLOWER, Change.MAYBE_WORSE):
         return row
-    earlier = [values[row.what, row.unit] for values in baseline if (row.what, row.unit) in values]
+    earlier = [values[row.what, row.unit] for values in recent if (row.what, row.unit) in values]
     if row.unit != RATE_UNIT:
         is_worst = all(row.b > value for value in earlier)
         return row if is_worst else replace(row, verdict=Change.SEEN_BEFORE)

@@ -41,7 +41,7 @@ class Change(StrEnum):
     DISTURBED = "slower, but disturbed"
     """Other programs or the load generator may have caused the difference."""
     SEEN_BEFORE = "within the baseline's range"
-    """Worse than the median of a history, but no worse than one of its tests."""
+    """Worse than the median of a history, but no worse than one of its latest tests."""
     LENGTHENED = "longer row, not judged"
     """Of an event whose row lasts longer in one run only because that run's version ends rows later."""
     RARE = "too few requests"

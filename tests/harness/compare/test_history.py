@@ -49,6 +49,10 @@ def search(rate_per_s):
         (load_test, (10, 11, 9, 14), 0),
         (load_test, (20, 10, 10, 19), 0),
         (load_test, (20, 10, 10, 25), 1),
+        (load_test, (60, 10, 10, 10, 10, 25), 0),
+        (load_test, (60, 10, 10, 10, 10, 10, 25), 1),
+        (lambda stall_s: load_test(stall_s=stall_s), (3, 0.2, 0.2, 0.2, 0.2, 0.2, 1), 1),
+        (search, (500, 1000, 1000, 1000, 1000, 1000, 800), 1),
         (load_test, (14, 10, 17), 0),
         (load_test, (14, 10, 19), 1),
         (lambda rate: load_test(rate_per_s=rate), (100, 101, 99, 90), 1),
@@ -63,7 +67,7 @@ def search(rate_per_s):
         (search, (1000, 1000, 1100, 900), 0),
     ],
 )
-def test_a_run_regresses_only_if_worse_than_all_baseline_runs_and_well_beyond_their_median(make, values, code):
+def test_a_run_regresses_only_if_worse_than_the_latest_five_runs_and_well_beyond_their_median(make, values, code):
     found = judged(*map(make, values))
     assert found.baseline == tuple(range(len(values) - 1)), trend.text(found)
     assert found.exit_code == code, trend.text(found)
