@@ -1,6 +1,6 @@
 """Measures how each event of a test affected the requests. Pure.
 
-A request belongs to the window in which it was scheduled to start. ``event_result`` has the record and its columns.
+A request belongs to the window in which it was scheduled to start. ``late_failures`` makes the one exception.
 """
 
 from __future__ import annotations

@@ -49,6 +49,7 @@ def whole(number: int, row: EventResult, zero_s: float) -> Document:
         DEFINITIONS: row.definitions,
         "delayed_by_generator": row.held,
         "failures": dict(row.failures),
+        "failed_later": row.failed_later,
         "writes": row.writes and _rounded(asdict(row.writes)),
         "reads": row.reads and _rounded(asdict(row.reads)),
         "floods": [*map(asdict, window.floods)],
@@ -99,6 +100,7 @@ class _Kept(msgspec.Struct):
     definitions: dict[str, int] = {}
     delayed_by_generator: int = 0
     failures: dict[str, int] = {}
+    failed_later: int = 0
     writes: Document | None = None
     reads: Document | None = None
     floods: tuple[Tally, ...] = ()
@@ -129,6 +131,7 @@ def _row(document: Document, route_of: Callable[[str], Route]) -> EventResult:
         **values,
         requests=kept.requests,
         failures=Counter(kept.failures),
+        failed_later=kept.failed_later,
         writes=msgspec.convert(_read(kept.writes), KindCost) if kept.writes else None,
         reads=msgspec.convert(_read(kept.reads), KindCost) if kept.reads else None,
         stalls_ms={route_of(text): ms for text, ms in stalls_ms.items()},

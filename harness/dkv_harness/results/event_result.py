@@ -251,6 +251,9 @@ class EventResult:
 
     requests: int = 0
     failures: Counter[str] = field(default_factory=Counter)
+    """The requests that failed in this window, and those that were due in it and failed before the next event."""
+    failed_later: int = 0
+    """How many requests were due in this window, but failed during a later event, whose ``failures`` have them."""
     writes: KindCost | None = None
     reads: KindCost | None = None
     stalls_ms: Mapping[Route, float] = field(default_factory=dict)

@@ -115,6 +115,9 @@ def event_remarks(rows: Sequence[EventResult]) -> Iterator[str]:
             yield f"event {number}, {row.command}, is left out: {window.left_out}"
         elif window.due_s and window.at_s - window.due_s > LATE_S:
             yield f"event {number} started {wording.duration((window.at_s - window.due_s) * 1000.0)} late"
+        if row.failed_later:
+            requests = counted(row.failed_later, "request")
+            yield f"{requests} from {_called(number, row)} failed only later, and a later row has those failures"
         if row.is_incomplete:
             yield f"the row of {_called(number, row)} lacks requests: they, or the event, were reported minutes late"
         yield from (f"event {number}: {remark}" for remark in (*window.warnings, *window.floods))

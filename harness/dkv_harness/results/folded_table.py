@@ -66,6 +66,9 @@ class FoldedTable:
         """The successes that ended in each window."""
         self._ends_s: list[float] = []
         """The end times of the successful requests that are not yet counted in ``_succeeded``."""
+        self.late_failures: Counter[Request] = Counter()
+        """The failures that ``late_failures.moved`` may have to move. One request stands for all that are alike."""
+        self._alike: dict[tuple[object, ...], Request] = {}
 
     def set_windows(self, windows: Sequence[EventWindow]) -> None:
         """Set the windows: first the quiet (baseline) window, and then those of the events. They must not overlap."""
@@ -186,11 +189,25 @@ class FoldedTable:
     def _add_part(self, row: _Row, part: Sequence[Request], window: EventWindow | None) -> None:
         for request in part:
             self._outages.add(row, request)
+            if request.code and not request.is_open:
+                self._note_failure(request)
         self._count(row, part)
         ends_s = self._ends_s + [each.ended_s for each in part if each.has_succeeded]
         self._ends_s = [ended_s for ended_s in ends_s if ended_s >= self.until_s]
         if window:
             self._succeeded[window.from_s] += len(ends_s) - len(self._ends_s)
+
+    def _note_failure(self, failure: Request) -> None:
+        """Keep a failure that ended outside its own period, or before the first event's window.
+
+        The latter are told apart by the tenth of a second, since the verdict may blame them on that event.
+        """
+        own_end_s, last_end_s = (self.period_at(at_s)[1] for at_s in (failure.began_s, failure.ended_s))
+        is_before_events = len(self._windows) > 1 and failure.ended_s < self._windows[1].from_s
+        if is_before_events or own_end_s != last_end_s:
+            tenth_s = round(failure.ended_s, 1) if is_before_events else None
+            key = own_end_s, last_end_s, tenth_s, failure.code, failure.is_write
+            self.late_failures[self._alike.setdefault(key, failure)] += 1
 
     def _add_late(self, request: Request) -> None:
         """Count a request that arrives after its period was already added.
@@ -201,6 +218,8 @@ class FoldedTable:
         if row.is_outside:
             row.is_incomplete |= bool(request.code)
             self._count(row, [request])
+            if request.code and not request.is_open:
+                self._note_failure(request)
         else:
             is_merely_cut_off = request.is_open and not request.code  # Locust has stopped its user.
             row.is_incomplete |= not is_merely_cut_off

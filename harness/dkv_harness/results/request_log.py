@@ -114,6 +114,9 @@ class RequestLog:
         )
         return self.requests(first, end)
 
+    def failures(self) -> list[Request]:
+        return [self.requests(index, index + 1)[0] for index, code in enumerate(self._codes) if code]
+
     def requests(self, first: int = 0, end: int | None = None) -> list[Request]:
         """Return the requests in the slice ``[first:end]`` of the log; by default all of them."""
         numbers = self._numbers[4 * first : None if end is None else 4 * end]

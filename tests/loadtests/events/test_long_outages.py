@@ -73,7 +73,7 @@ def test_an_event_is_shown_as_never_recovered_if_its_outage_lasts_until_the_next
     to_s, later, recovery_ms
 ) -> None:
     [now_s] = played(ledger := Ledger(0), refusing(5.25, to_s), 30)
-    quiet, kill, *_ = table.rows(ledger, [], lengthening_of(ledger).windows([QUIET, KILL, *later], now_s))
+    quiet, kill, *_ = table.rows(ledger, [], lengthening_of(ledger).windows([QUIET, KILL, *later], now_s), KILL.from_s)
     assert kill.recovery_ms == pytest.approx(recovery_ms)
     assert not quiet.outside[REST].failures
 
@@ -85,7 +85,7 @@ def test_an_extended_event_window_keeps_its_length_after_its_requests_are_aggreg
     for now_s in played(ledger, refusing(5.25, 199.5), *range(20, 401, 20)):
         windows = lengthening.windows([QUIET, KILL], now_s)
         list(ledger.fold(now_s, windows))
-    quiet, kill = table.rows(ledger, [], windows)
+    quiet, kill = table.rows(ledger, [], windows, KILL.from_s)
     assert (kill.window.to_s, kill.is_incomplete, kill.failures) == (200, False, ledger_failures(ledger))
     assert not quiet.outside[REST].failures
 

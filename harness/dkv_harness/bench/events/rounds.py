@@ -11,6 +11,7 @@ from __future__ import annotations
 import shutil
 import tempfile
 import time
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
@@ -34,7 +35,7 @@ from dkv_harness.experiment.event_list import Event
 from dkv_harness.experiment.event_targets import cluster_of, uses_fuse
 from dkv_harness.experiment.target import Target, adapted_target, dkv_target
 from dkv_harness.faults.injectors.network_kernel import KernelNetwork
-from dkv_harness.results import event_costs, event_table, wording
+from dkv_harness.results import event_costs, event_table, late_failures, wording
 from dkv_harness.results.event_result import EventResult
 from dkv_harness.results.kept_events import kept_rows
 from dkv_harness.results.measurements import EventList
@@ -162,7 +163,8 @@ class EventRounds:
             runner.remark(f"{name}: {'; '.join(crashes)}. Its logs are in {folder}")
         elif not any(window.error for window in driver.windows):
             shutil.rmtree(folder, ignore_errors=True)
-        return event_costs.costs(requests, driver.windows)
+        failures = Counter(request for request in requests if request.code)
+        return late_failures.moved(event_costs.costs(requests, driver.windows), failures)
 
     def _target(
         self, name: str, run_dir: RunDir, kernel: KernelNetwork | None, has_fuse: bool

@@ -273,11 +273,12 @@ def of_event(term: Term, cost: EventResult) -> float | None:
     if term.name:
         stalls_ms = (ms for route, ms in cost.stalls_ms.items() if term.name in spellings(*route))
         return in_unit(max(stalls_ms, default=None), term)
-    if not cost.requests and term.measure not in EVENT_TIMES:
+    requests = cost.requests + cost.failed_later
+    if not requests and term.measure not in EVENT_TIMES:
         return None
     column = EVENT_COLUMNS[term.measure]
-    if column is FAILED and term.unit:
-        return cost.failed * (100 / cost.requests)
+    if column is FAILED:  # Either event may have caused a failure that spans two, so the limits of both count it.
+        return (cost.failed + cost.failed_later) * (100 / requests if term.unit else 1)
     return in_unit(column.of(cost), term) if column.unit is Unit.MS else column.of(cost)
 
 

@@ -16,7 +16,7 @@ from operator import attrgetter
 
 from dkv_harness.experiment.event_driver import TAIL_S
 from dkv_harness.load.counters.ledger import Ledger
-from dkv_harness.results import stalls
+from dkv_harness.results import late_failures, stalls
 from dkv_harness.results.event_costs import costs
 from dkv_harness.results.event_result import REST, EventResult, EventWindow
 from dkv_harness.results.request_log import Request, Route
@@ -51,6 +51,9 @@ class RunningTable:
         """Requests that ended before this time are not read again."""
         self._unserved: list[Request] = []
         """Of those, the first failure of each window and route that no success has followed yet."""
+        self._late = Counter[Request]()
+        """Of those too, the failures that ended in a later window than they were due in."""
+        self._recently_late = Counter[Request]()
 
     def rows(self, windows: Sequence[EventWindow], now_s: float) -> list[EventResult]:
         """Return a row for each window. The row REST has all failures that are in no other."""
@@ -58,7 +61,8 @@ class RunningTable:
             return []
         unfinished = [window for window in windows if window.from_s and self._known_row(window) is None]
         if unfinished:
-            self._follow(sorted(unfinished, key=attrgetter("from_s")), now_s)
+            opened_s = sorted(window.from_s for window in windows[1:] if window.from_s)
+            self._follow(sorted(unfinished, key=attrgetter("from_s")), opened_s, now_s)
         quiet = self._row(windows[0], None, now_s)
         rows = [quiet, *(self._row(window, quiet, now_s) for window in windows[1:])]
         others = self._all_failures()
@@ -66,7 +70,7 @@ class RunningTable:
             others -= row.failures
         if others:
             rows[0] = replace(quiet, outside={REST: EventResult(EventWindow(REST), failures=others)})
-        return rows
+        return _with_late_failures(rows, self._late + self._recently_late, now_s)
 
     def finished_row(
         self, window: EventWindow, quiet: EventResult | None = None, stalled_until_s: float = 0.0
@@ -97,12 +101,19 @@ class RunningTable:
             return self.finished_row(window, quiet, progress.stalled_until_s)
         return self._known_row(window) or _unfinished_row(window, progress)
 
-    def _follow(self, windows: Sequence[EventWindow], now_s: float) -> None:
-        """Add the latest requests to the progress of these windows, which are in the order of time."""
+    def _follow(self, windows: Sequence[EventWindow], events_s: Sequence[float], now_s: float) -> None:
+        """Add the latest requests to the progress of these windows, which are in the order of time.
+
+        ``events_s`` has the times at which the windows of all events open.
+        """
         from_s = max(self._counted_s, windows[0].from_s)
         self._counted_s = max(from_s, now_s - TAIL_S)  # A worker's report comes a little late.
         read = self._ledger.requests_since(from_s - TAIL_S)
         latest = [each for each in read if each.is_open or each.ended_s >= from_s]
+        failed = (each for each in latest if each.code)
+        late = [each for each in failed if bisect_right(events_s, each.began_s) < bisect_right(events_s, each.ended_s)]
+        self._late.update(each for each in late if each.ended_s < self._counted_s)
+        self._recently_late = Counter(each for each in late if each.ended_s >= self._counted_s)
         ordered = sorted([*self._unserved, *latest])
         for window in windows:
             self._progress[window.from_s].recent_failures.clear()
@@ -128,6 +139,19 @@ class RunningTable:
         for (_, code), count in self._ledger.window.latencies.failures.items():
             by_code[code] += count
         return by_code
+
+
+def _with_late_failures(rows: list[EventResult], failures: Counter[Request], now_s: float) -> list[EventResult]:
+    """Move the failures as the final table will. For that, a window that is still open ends now."""
+    if not failures:
+        return rows
+    ended = [replace(row, window=replace(row.window, to_s=now_s)) if _is_open(row.window) else row for row in rows]
+    moved = late_failures.moved(ended, failures)
+    return [replace(row, window=before.window) for row, before in zip(moved, rows, strict=True)]
+
+
+def _is_open(window: EventWindow) -> bool:
+    return bool(window.from_s) and window.to_s is None
 
 
 def _unfinished_row(window: EventWindow, progress: _Progress) -> EventResult:

@@ -6,25 +6,32 @@ It adds the waits that no request's latency includes, such as the pauses in a st
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from dkv_harness.load.clients.replies import UNANSWERED
 from dkv_harness.load.counters.folding import as_requests
 from dkv_harness.load.counters.ledger import Ledger
-from dkv_harness.results import event_costs
+from dkv_harness.load.verdict.failures import UNANSWERED_S
+from dkv_harness.results import event_costs, late_failures
 from dkv_harness.results.event_result import REST, EventResult, EventWindow
 from dkv_harness.results.request_log import Request, Route
 
 
-def rows(ledger: Ledger, waiting: list[Request], windows: Sequence[EventWindow]) -> list[EventResult]:
+def rows(
+    ledger: Ledger, waiting: list[Request], windows: Sequence[EventWindow], excused_from_s: float
+) -> list[EventResult]:
     """Return a row for each window. ``waiting`` has the open requests.
+
+    From ``excused_from_s`` on, the verdict blames failures on an event, so they must be in an event's row.
 
     Locust times a streamed answer only up to its headers, so the pauses of its body are added as stalls.
     """
     costs = _of_requests(ledger, waiting, windows)
     if not costs:
         return []
+    costs = late_failures.moved(costs, _failures(ledger, waiting, windows), excused_from_s)
     paused = as_requests(ledger.window.pauses_s)
     waits = [*waiting, *silences(ledger), *paused]
     quiet, *others = (_with_waits(row, waits) for row in costs)
@@ -42,6 +49,13 @@ def _of_requests(ledger: Ledger, waiting: list[Request], windows: Sequence[Event
     requests = ledger.log.requests() + waiting
     counted = [each for each in requests if each.ended_s >= ledger.reset_s]
     return event_costs.with_outside(event_costs.costs(requests, windows), counted)
+
+
+def _failures(ledger: Ledger, waiting: list[Request], windows: Sequence[EventWindow]) -> Counter[Request]:
+    """Return the failed requests. An unanswered one from before the events fails when the verdict says that it does."""
+    first_s = min((window.from_s for window in windows[1:] if window.to_s), default=math.inf)
+    unanswered = [each._replace(took_s=UNANSWERED_S) for each in waiting if each.code and each.began_s < first_s]
+    return ledger.folded.table.late_failures + Counter([*ledger.log.failures(), *unanswered])
 
 
 def silences(ledger: Ledger) -> list[Request]:

@@ -1,0 +1,94 @@
+"""Moves each failure to the row of the event during which it occurred. Pure.
+
+A request is counted in the window in which it was due. But a slow request may be under way for seconds before an event
+makes it fail. In the quiet window's row, no requirement on events would see that failure.
+
+Invariant: each failure is in exactly one row, and one that an event excuses is never in a row before the first event.
+"""
+
+from __future__ import annotations
+
+import math
+from bisect import bisect_right
+from collections import Counter, defaultdict
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+
+from dkv_harness.results.event_result import REST, WARM_UP, EventResult, EventWindow, KindCost
+from dkv_harness.results.request_log import Request
+
+Place = int | str
+"""A row: its index in the table, or WARM_UP or REST."""
+Failures = Counter[tuple[str, bool]]
+"""Counts failures by their code, and by whether the request was a write."""
+
+ROUNDING_S = 0.05
+"""The verdict knows the time of a failure to the nearest tenth of a second."""
+
+
+def moved(
+    rows: Sequence[EventResult], failures: Mapping[Request, int], excused_from_s: float = math.inf
+) -> list[EventResult]:
+    """Return the table with ``failures`` in the rows in which they occurred. Their latencies and stalls stay.
+
+    ``failures`` counts failed requests, and needs only those that ended outside their own window. From
+    ``excused_from_s`` on, the verdict blames failures on an event. That can be before the first event's window opens.
+    """
+    events = sorted((row.window.from_s, index) for index, row in enumerate(rows) if index and _is_measured(row))
+    if not events:
+        return [*rows]
+    opened_s = [from_s for from_s, _ in events]
+
+    def place_at(at_s: float) -> Place:
+        before = bisect_right(opened_s, at_s)
+        index = events[before - 1][1] if before else 0
+        window = rows[index].window
+        if at_s < window.from_s:
+            return WARM_UP
+        return index if at_s < (window.to_s or 0) else REST
+
+    leaving = defaultdict[Place, Failures](Counter)
+    arriving = defaultdict[Place, Failures](Counter)
+    for request, count in failures.items():
+        source = place_at(request.began_s)
+        target = place_at(request.ended_s)
+        if target in (WARM_UP, 0) and request.ended_s >= excused_from_s - ROUNDING_S:
+            target = events[0][1]
+        if target not in (source, WARM_UP, 0) and (target != REST or source in (WARM_UP, 0)):
+            leaving[source][request.code, request.is_write] += count
+            arriving[target][request.code, request.is_write] += count
+
+    by_place: dict[Place, EventResult] = dict(enumerate(rows))
+    by_place.update(rows[0].outside.items())
+    for place, own in arriving.items():
+        by_place[place] = _with(by_place.get(place, EventResult(EventWindow(REST))), own, 1)
+    for place, own in leaving.items():
+        if place in by_place:  # A reset of the statistics empties the rows outside the windows.
+            by_place[place] = replace(_with(by_place[place], own, -1), failed_later=own.total())
+    outside = {place: row for place, row in by_place.items() if isinstance(place, str)}
+    return [replace(by_place[0], outside=outside), *(by_place[index] for index in range(1, len(rows)))]
+
+
+def _is_measured(row: EventResult) -> bool:
+    window = row.window
+    return window.to_s is not None and not (window.error or window.left_out)
+
+
+def _with(row: EventResult, failures: Failures, sign: int) -> EventResult:
+    """Add failed requests to a row, or with the sign -1 take them out of it."""
+    by_code = Counter(row.failures)
+    by_kind = Counter[bool]()
+    for (code, is_write), count in failures.items():
+        by_code[code] += sign * count
+        by_kind[is_write] += sign * count
+
+    def changed(kind: KindCost | None, count: int) -> KindCost | None:
+        return kind and replace(kind, requests=kind.requests + count, failed=kind.failed + count)
+
+    return replace(
+        row,
+        requests=max(0, row.requests + by_kind.total()),
+        failures=+by_code,
+        writes=changed(row.writes, by_kind[True]),
+        reads=changed(row.reads, by_kind[False]),
+    )
