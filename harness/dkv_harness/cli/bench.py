@@ -213,6 +213,7 @@ def loadtests(context: click.Context, /, output: str | None) -> None:
     The test:
       --dkv-events LIST     break the cluster: 'kill leader; start all', churn
       --dkv-event-time T    how long each event is measured (4s)
+      --dkv-repeat N        run the events N times, for their distribution
       --dkv-require TERMS   fail unless these hold: 'p99<20ms,stall<1s'
       --dkv-find-limit      find the highest throughput within --dkv-require
       --dkv-step-time T     how long the search stays at each rate (5s)

@@ -51,7 +51,8 @@ def planned_windows(events: Sequence[Event], began_s: float) -> list[EventWindow
     yet.
     """
     from_s = began_s + min(WARM_S, (events[0].at_s or WINDOW_S) / 4)
-    return [EventWindow("quiet", from_s, from_s), *(EventWindow(event.command) for event in events)]
+    of_events = (EventWindow(event.command, number=event.number, repetition=event.repetition) for event in events)
+    return [EventWindow("quiet", from_s, from_s), *of_events]
 
 
 class EventDriver:

@@ -136,7 +136,7 @@ class LocustWords:
             raise UsageError("--dkv-events needs a fixed request rate: use `rate` in place of `users`")
 
     def _round_s(self, event_s: float) -> float:
-        events = self._plan.events
+        events = self._plan.schedule
         events_s = flags.planned_s(events, event_s) if events else 0
         if "run_time" not in self._given:
             return event_s + events_s if events else ROUND_S
@@ -174,7 +174,7 @@ class LocustWords:
             yield f"each run keeps its files of {' and '.join(outputs)} in its own folder, under {OUTPUT_FOLDER}/"
 
     def for_search(self, variant: Variant, folder: Path) -> list[str]:
-        words = [*self._common(variant, folder, "dkv_events"), "--dkv-find-limit"]
+        words = [*self._common(variant, folder, "dkv_events", "dkv_repeat"), "--dkv-find-limit"]
         return words + [f"--dkv-require={term.text}" for term in self._plan.terms if term.event is None]
 
     def for_round(self, variant: Variant, folder: Path, rate_per_s: float | None, *, has_limit: bool) -> list[str]:

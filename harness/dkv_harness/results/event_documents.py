@@ -26,6 +26,7 @@ from dkv_harness.results.event_result import (
     TermResult,
 )
 from dkv_harness.results.measurements import DEFINITIONS
+from dkv_harness.results.repetitions import STALLS
 from dkv_harness.results.request_log import Route
 
 Document = dict[str, Any]
@@ -57,6 +58,7 @@ def whole(number: int, row: EventResult, zero_s: float) -> Document:
         "error": row.error,
         "left_out": window.left_out,
         "incomplete": row.is_incomplete,
+        **_of_repetitions(row, lambda each: whole(number, each, zero_s)),
     }
 
 
@@ -68,6 +70,18 @@ def short(row: EventResult) -> Document:
         "failures": dict(row.failures),
         "terms": {text: {"held": term.held, "value": _written(term.value)} for text, term in row.terms.items()},
         "stalls_ms": {name: _written(ms) for name, ms in row.stalls_by_name_ms.items()},
+        **_of_repetitions(row, short),
+    }
+
+
+def _of_repetitions(row: EventResult, document_of: Callable[[EventResult], Document]) -> Document:
+    if not row.repetitions:
+        return {}
+    stalls_ms = row.repeated_stalls_ms
+    return {
+        "count": stalls_ms.count if stalls_ms else 0,
+        **_rounded({f"stall_{name}_ms": of(stalls_ms) if stalls_ms else None for name, of in STALLS.items()}),
+        "repetitions": [*map(document_of, row.repetitions)],
     }
 
 
@@ -109,6 +123,7 @@ class _Kept(msgspec.Struct):
     left_out: str = ""
     incomplete: bool = False
     terms: dict[str, Document] = {}
+    repetitions: tuple[Document, ...] = ()
 
 
 def _row(document: Document, route_of: Callable[[str], Route]) -> EventResult:
@@ -141,6 +156,7 @@ def _row(document: Document, route_of: Callable[[str], Route]) -> EventResult:
         is_incomplete=kept.incomplete,
         terms={text: msgspec.convert(_read(term), TermResult) for text, term in kept.terms.items()},
         definitions=kept.definitions,
+        repetitions=tuple(_row(each, route_of) for each in kept.repetitions),
     )
 
 

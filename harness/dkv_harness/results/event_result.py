@@ -20,6 +20,7 @@ from dkv_harness.cluster.floods.flood import Tally
 from dkv_harness.results import wording
 from dkv_harness.results.recovery import Normal
 from dkv_harness.results.request_log import UNNAMED, Route, title_of
+from dkv_harness.results.statistics import Spread, spread
 from dkv_harness.results.window_counts import Times
 from dkv_harness.runtime import node_names
 
@@ -69,6 +70,18 @@ class EventWindow:
     """
     lengthened_s: float = 0
     """By how much the window has grown because its disturbance went on. ``to_s`` includes this time."""
+    number: int = 0
+    """The event's number in a test that repeats its list. In other tests it is 0, and the window's place counts."""
+    repetition: int = 0
+    """Which repetition of the list this event belongs to, from 1, or 0 if it is not repeated."""
+
+    def number_at(self, place: int) -> int:
+        """Return the event's number, if this window has the index ``place`` among the test's windows."""
+        return self.number or place
+
+    def name_at(self, place: int) -> str:
+        """Return how messages name the event, such as ``event 2`` or ``event 2 of repetition 7``."""
+        return f"event {self.number_at(place)}" + (f" of repetition {self.repetition}" if self.repetition else "")
 
     @property
     def title(self) -> str:
@@ -278,6 +291,8 @@ class EventResult:
     """The result of each requirement term that could be measured within this window. They do not affect the verdict."""
     definitions: Mapping[str, int] = field(default_factory=_current_definitions)
     """The version of each result's definition, where that is above 1. A run of an older dkv has older ones."""
+    repetitions: tuple[EventResult, ...] = ()
+    """The rows that this one sums up, if its event was repeated. Its columns are then their medians."""
 
     @property
     def command(self) -> str:
@@ -295,6 +310,12 @@ class EventResult:
     @property
     def stalls_by_name_ms(self) -> dict[str, float]:
         return {title_of(route, self.stalls_ms): ms for route, ms in self.stalls_ms.items() if route != UNNAMED}
+
+    @property
+    def repeated_stalls_ms(self) -> Spread | None:
+        """The stall of each repetition that was measured, or of this row if it is not repeated."""
+        stalls_ms = [each.stall_ms for each in self.repetitions or [self] if each.stall_ms is not None]
+        return spread(stalls_ms) if stalls_ms else None
 
     def with_stalls(self, stalls_s: Mapping[tuple[Route, bool], float]) -> EventResult:
         """Return this row with these stalls too. A key is a route, and whether its requests are writes."""

@@ -8,8 +8,18 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from dkv.notation import counted
-from dkv_harness.results import wording
-from dkv_harness.results.event_result import COLUMNS, FAILED, REST, WARM_UP, Column, EventResult, EventWindow, numbered
+from dkv_harness.results import repetitions, wording
+from dkv_harness.results.event_result import (
+    COLUMNS,
+    FAILED,
+    REST,
+    STALL,
+    WARM_UP,
+    Column,
+    EventResult,
+    EventWindow,
+    numbered,
+)
 from dkv_harness.results.window_counts import HELD_SHARE_MAX, SLOW_S
 from dkv_harness.runtime.terminal import clean, table
 
@@ -22,6 +32,9 @@ TITLE_MAX = 32
 HEAD_LINES = 2
 LONGEST_STALL = "longest stall"
 LEGEND = f"stall: longest wait; slow: failed or over {SLOW_S * 1e3:g} ms; recovery: time until latency is normal again"
+REPEATED_LEGEND = (
+    "stall: longest wait; recovery: time until latency is normal again; failures are sums, other columns medians"
+)
 
 
 class Field(NamedTuple):
@@ -35,11 +48,37 @@ class Field(NamedTuple):
     column: Column | None = None
 
 
-def fields_of(zero_s: float) -> list[Field]:
-    """Return what the table shows after each row's number and title. Times count from ``zero_s``."""
+def fields_of(rows: Sequence[EventResult], zero_s: float) -> list[Field]:
+    """Return what the table shows after each row's number and title. Times count from ``zero_s``.
+
+    If events were repeated, the distribution of the stall takes the place of the columns by writes and reads.
+    """
+    if any(row.repetitions for row in rows):
+        count = Field(("", "count"), "count", _count)
+        ungrouped = (_field(column, column.head) for column in COLUMNS if column.head and not column.head[0])
+        return [count, *map(_stall_field, repetitions.STALLS), *ungrouped]
     at = Field(("", "at"), "at", lambda row: f"{row.window.at_s - zero_s:.1f} s" if row.window.at_s else "")
     stalled = Field(("longest", "stall"), LONGEST_STALL, lambda row: row.stalled)
     return [at, *(_field(column, column.head) for column in COLUMNS if column.head), stalled]
+
+
+def _count(row: EventResult) -> str:
+    stalls_ms = row.repeated_stalls_ms
+    return str(stalls_ms.count if stalls_ms else 0) if row.repetitions else ""
+
+
+def _stall_field(name: str) -> Field:
+    def text(row: EventResult) -> str:
+        stalls_ms = row.repeated_stalls_ms
+        if not row.repetitions and name != "max":  # One window has only its longest stall.
+            return ""
+        return STALL.text(repetitions.STALLS[name](stalls_ms) if stalls_ms else None)
+
+    return Field(("stall", name), f"stall {name}", text, column=STALL)
+
+
+def legend(rows: Sequence[EventResult]) -> str:
+    return REPEATED_LEGEND if any(row.repetitions for row in rows) else LEGEND
 
 
 def _field(column: Column, head: tuple[str, str]) -> Field:
@@ -53,7 +92,7 @@ def progress(windows: Sequence[EventWindow], number: int, zero_s: float) -> str:
     window = windows[number]
     took_s = window.done_s - window.at_s
     what = window.error or window.title + (f", done after {took_s:.1f} s" if took_s >= 0.1 else "")
-    return f"event {number} of {len(windows) - 1} at {window.at_s - zero_s:.1f} s: {what}"
+    return f"event {number} of {windows[-1].number_at(len(windows) - 1)} at {window.at_s - zero_s:.1f} s: {what}"
 
 
 def lines(rows: Sequence[EventResult], zero_s: float = 0.0) -> Iterator[str]:
@@ -69,7 +108,7 @@ def grid(rows: Sequence[EventResult], zero_s: float) -> list[str]:
     The last column, which names the request with the longest stall, is omitted if the requests have no names.
     """
     has_names = any(row.stalled for row in rows)
-    fields = [field for field in fields_of(zero_s) if has_names or field.title != LONGEST_STALL]
+    fields = [field for field in fields_of(rows, zero_s) if has_names or field.title != LONGEST_STALL]
     groups = pairwise(["", *(field.head[0] for field in fields)])
     shown = [
         ["", "", *("" if group == before else group for before, group in groups)],
@@ -112,21 +151,24 @@ def event_remarks(rows: Sequence[EventResult]) -> Iterator[str]:
     for number, row in numbered(rows):
         window = row.window
         if window.left_out:
-            yield f"event {number}, {row.command}, is left out: {window.left_out}"
+            if window.repetition <= 1:
+                yield f"event {window.number_at(number)}, {row.command}, is left out: {window.left_out}"
         elif window.due_s and window.at_s - window.due_s > LATE_S:
-            yield f"event {number} started {wording.duration((window.at_s - window.due_s) * 1000.0)} late"
+            yield f"{window.name_at(number)} started {wording.duration((window.at_s - window.due_s) * 1000.0)} late"
         if row.failed_later:
             requests = counted(row.failed_later, "request")
             yield f"{requests} from {_called(number, row)} failed only later, and a later row has those failures"
         if row.is_incomplete:
             yield f"the row of {_called(number, row)} lacks requests: they, or the event, were reported minutes late"
-        yield from (f"event {number}: {remark}" for remark in (*window.warnings, *window.floods))
+        yield from (f"{window.name_at(number)}: {remark}" for remark in (*window.warnings, *window.floods))
 
 
 def event_warnings(rows: Sequence[EventResult]) -> Iterator[str]:
     """Yield the warnings among the ``event_remarks``, such as on a fault that met no traffic."""
     for number, row in enumerate(rows):
-        yield from (f"event {number}: {warning.removeprefix('WARNING: ')}" for warning in row.window.warnings)
+        yield from (
+            f"{row.window.name_at(number)}: {warning.removeprefix('WARNING: ')}" for warning in row.window.warnings
+        )
 
 
 def generator_remarks(rows: Sequence[EventResult]) -> Iterator[str]:
@@ -167,7 +209,7 @@ def _generator_delays(rows: Sequence[EventResult]) -> tuple[int, list[str]]:
 def _called(number: int, row: EventResult) -> str:
     if row.command in (WARM_UP, REST):
         return f"the {row.command}"
-    return f"event {number}" if number else "the quiet window"
+    return row.window.name_at(number) if number else "the quiet window"
 
 
 def _codes_or_zero(row: EventResult) -> str:

@@ -119,6 +119,8 @@ class Strip:
     finding: str
     x_label: str
     rows: tuple[tuple[str, Spread], ...]
+    shows_values: bool = False
+    """Whether each value is drawn too, as a dot."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -402,7 +404,12 @@ def _strip(chart: Strip) -> Figure:
         patch_artist=True, whiskerprops={"color": MUTED}, capprops={"color": MUTED}, medianprops={"color": INK},
     )  # fmt: skip
     for box, style in zip(boxes["boxes"], styles, strict=True):
-        box.set(facecolor=style.light, edgecolor=style.light)
+        box.set(facecolor=style.light, edgecolor=style.light, alpha=0.35 if chart.shows_values else None)
+    for row, (values, style) in enumerate(zip(finite, styles, strict=True) if chart.shows_values else (), 1):
+        heights = [
+            row + 0.08 * (place % 5 - 2) for place in range(len(values))
+        ]  # Equal values must not hide each other.
+        axes.plot(values, heights, "o", color=style.light, markersize=4.5, zorder=3)
     axes.invert_yaxis()
     if log:
         axes.set_xscale("log")

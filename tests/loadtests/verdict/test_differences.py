@@ -130,6 +130,7 @@ COMPARED = {
 CANNOT_DIFFER = {
     "--dkv-events": "an event that did not happen fails the test, or a line names it as unsupported by the system",
     "--dkv-event-time": "a window that was cut short fails the test, as a missed event",
+    "--dkv-repeat": "a repetition that did not happen fails the test, as a missed event",
     "--dkv-require": "each term is judged, and one that cannot be judged fails the test",
     "--dkv-find-limit": "a search that finds no rate fails the test, and one that was cut short warns by itself",
     "--dkv-system": "a test whose system cannot be reached does not start",

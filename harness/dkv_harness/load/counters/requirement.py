@@ -222,16 +222,28 @@ def missed_so_far(terms: Iterable[Term], costs: Sequence[EventResult]) -> list[F
     ``costs`` has the measurements of each event. Events that have no measurements yet are skipped.
     """
     found = (
-        Finding(term, of_event(term, cost), f" in event {number}")
-        for term in terms
-        for number, cost in enumerate(costs)
-        if number and term.event in (EACH_EVENT, number)
+        Finding(term, of_event(term, cost), f" in {name}") for term in terms for name, cost in covered(term, costs)
     )
     return [finding for finding in found if finding.value is not None and not finding.held]
 
 
+def covered(term: Term, costs: Sequence[EventResult]) -> list[tuple[str, EventResult]]:
+    """Return the name and the row of each event to which ``term`` applies, with all its repetitions."""
+    return [
+        (cost.window.name_at(place), cost)
+        for place, cost in enumerate(costs)
+        if place and term.event in (EACH_EVENT, cost.window.number_at(place))
+    ]
+
+
+def worst(findings: Sequence[Finding]) -> Finding:
+    """Return the finding that is furthest from holding, of some that have the same term."""
+    sign = -1 if findings[0].term.measure == RATE else 1
+    return max(findings, key=lambda found: math.inf if found.value is None else sign * found.value)
+
+
 def _of_events(term: Term, costs: Sequence[EventResult], if_silent: float | None) -> Finding:
-    """Evaluate a term about events. For EACH_EVENT, return the finding of the worst event, or of the row REST.
+    """Evaluate a term about events. Return the finding of its worst event or repetition, or of the row REST.
 
     ``if_silent`` is the value of a window in which the term has nothing to measure.
     """
@@ -242,17 +254,16 @@ def _of_events(term: Term, costs: Sequence[EventResult], if_silent: float | None
 
     if incomplete := _incomplete_row(term, costs):
         return Finding(term, None, f", since requests of {incomplete} were discarded")
-    if term.event != EACH_EVENT:
-        return Finding(term, value_in(costs[term.event or 0]))
-    each = [Finding(term, value_in(cost), f" in event {number}") for number, cost in enumerate(costs)]
-    each = [found for found, cost in zip(each[1:], costs[1:], strict=True) if not cost.window.left_out]
+    rows = covered(term, costs)
+    if term.event != EACH_EVENT and len(rows) == 1:
+        return Finding(term, value_in(rows[0][1]))
+    each = [Finding(term, value_in(cost), f" in {name}") for name, cost in rows if not cost.window.left_out]
     if term.name:  # A rare name need not come in each window.
         each = [found for found in each if found.value is not None] or each
-    if each and (rest := costs[0].outside.get(REST)) and (value := of_event(term, rest)) is not None:
+    rest = costs[0].outside.get(REST) if each and term.event == EACH_EVENT else None
+    if rest and (value := of_event(term, rest)) is not None:
         each.append(Finding(term, value, f" in the {REST}"))
-    sign = -1 if term.measure == RATE else 1
-    no_event = Finding(term, None, ", since no event came")
-    return max(each, key=lambda found: math.inf if found.value is None else sign * found.value, default=no_event)
+    return worst(each) if each else Finding(term, None, ", since no event came")
 
 
 def _incomplete_row(term: Term, costs: Sequence[EventResult]) -> str:
@@ -261,9 +272,9 @@ def _incomplete_row(term: Term, costs: Sequence[EventResult]) -> str:
     ``costs`` is the table of events. The name may also be that of its row REST. Return "" if no relevant row lacks
     requests.
     """
-    for number, cost in enumerate(costs[1:], 1):
-        if cost.is_incomplete and term.event in (EACH_EVENT, number):
-            return f"event {number}"
+    for name, cost in covered(term, costs):
+        if cost.is_incomplete:
+            return name
     rest = costs[0].outside.get(REST) if costs and term.event == EACH_EVENT else None
     return f"the {REST}" if rest and rest.is_incomplete else ""
 

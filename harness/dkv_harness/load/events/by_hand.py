@@ -88,6 +88,9 @@ def windows(
     if found and not listed:
         from_s = max(began_s, found[0].from_s - window_s)
         listed = [EventWindow("quiet", from_s, from_s, found[0].from_s)]
+    if listed and listed[-1].repetition:
+        for number, window in enumerate(found, listed[-1].number + 1):
+            window.number = number
     every = [*map(replace, listed), *found]
     begun = sorted((window for window in every if window.from_s or window.to_s), key=lambda window: window.at_s)
     for before, window in pairwise(begun):

@@ -199,7 +199,7 @@ class Course:
         began_s = math.ceil(CLOCK.now_s())
         sleep(began_s - CLOCK.now_s())
         self._run.ledger.timeline.begin_at(began_s)
-        self._events.windows = planned_windows(self._run.plan.events, began_s)
+        self._events.windows = planned_windows(self._run.plan.schedule, began_s)
         return began_s
 
     def _wait_quiet(self, began_s: int) -> None:
@@ -260,7 +260,7 @@ class Course:
         if window.seconds < quiet.JUDGED_S_MIN or seconds <= 0:
             return None
         ended = window.latencies.ended_inside()
-        test_s = window.seconds + flags.planned_s(run.plan.events, run.options.dkv_event_time)
+        test_s = window.seconds + flags.planned_s(run.plan.schedule, run.options.dkv_event_time)
         if shortfall.is_short(rate_per_s * seconds, ended, seconds, test_s):
             return shortfall.rate_to_try(ended / seconds)
         return None
@@ -274,7 +274,7 @@ class Course:
     def _run_events_and_wait(self, began_s: int) -> None:
         run = self._run
         lead_s = quiet.lead_s(() if run.plan.rate_per_s else self._quiet_requests())
-        order = Order(run.plan.events, began_s, run.options.dkv_event_time, lead_s, CLOCK.origin_s)
+        order = Order(run.plan.schedule, began_s, run.options.dkv_event_time, lead_s, CLOCK.origin_s)
         self._events.run_in_process(order, run.say)
         if self._events.error:
             return

@@ -156,6 +156,8 @@ class EventRun:
 
         def listen() -> None:
             is_in_line = False
+            last = order.events[-1]
+            repetition = 1
             for report in process.reports():
                 self.windows = report.windows or self.windows
                 self.error = report.error
@@ -165,7 +167,14 @@ class EventRun:
                     say(end="\n" if is_in_line else "")
                     is_in_line = False
                     over.set()
-                elif report.number == 1 or len(order.events) <= screen.EVENT_LINES_MAX:
+                elif (event := order.events[report.number - 1]).repetition > 1:
+                    if event.repetition > repetition:
+                        first = f"repetition {event.repetition} of {last.repetition}"
+                        separator = "; " if is_in_line else ""
+                        say(f", {event.repetition}" if repetition > 1 else separator + first, end="")
+                        repetition = event.repetition
+                        is_in_line = True
+                elif report.number == 1 or (last.number or len(order.events)) <= screen.EVENT_LINES_MAX:
                     say(event_table.progress(self.windows, report.number, order.began_s))
                 else:
                     say(f", {report.number}" if is_in_line else f"then event {report.number}", end="")

@@ -11,7 +11,7 @@ from typing import Any
 from dkv.notation import TIMES, quoted, seconds_in
 from dkv.runtime.memory import parse_size
 from dkv_harness.experiment.event_driver import WINDOW_S
-from dkv_harness.experiment.event_list import Event, parse_events, parts_of
+from dkv_harness.experiment.event_list import EVENTS_MAX, Event, check_repeatable, parse_events, parts_of, repeated
 from dkv_harness.load.counters.requirement import RATE, Term, parse_requirement
 from dkv_harness.load.pacing import limit
 from dkv_harness.load.pacing.schedule import RATE_PER_S_MAX, RATE_PER_S_MIN
@@ -57,6 +57,7 @@ LIMITS: dict[str, tuple[float, float]] = {
     "dkv_timeout": (0.001, 86_400),
     "dkv_step_time": (0.1, 86_400),
     "dkv_event_time": (0.5, 3_600),
+    "dkv_repeat": (1, EVENTS_MAX),
 }
 """Each flag's minimum and maximum. Higher values would exhaust the memory (keys) or mean waits of over a day."""
 _MULTIPLES = {"k": 1_000, "M": 1_000_000}
@@ -175,6 +176,13 @@ def add_flags(parser: Any) -> None:
     ramp = "in place of -u and -r: 30s:100,2m:100,10s:0 rises to 100 users in 30 s, holds them, and falls to none"
     add("--dkv-ramp", ramp, on_page=False, default="", metavar="TIME:USERS,…")
     add("--dkv-event-time", "seconds to measure after each event", type=_seconds, default=WINDOW_S)
+    add(
+        "--dkv-repeat",
+        "times to run the list of events, for each stall's distribution",
+        type=int,
+        default=1,
+        metavar="N",
+    )
     client = "Client or AsyncClient of dkv, or raw answers (auto: Client with events, else raw)"
     add("--dkv-client", client, default=AUTO, choices=CLIENTS)
     workloads = (NO_WORKLOAD, *ycsb.WORKLOADS)
@@ -253,6 +261,13 @@ class Plan:
     has_fleet: bool = False
     changes_per_s: float | None = None
     """The changes per second of a fleet's writer, or None. ``--dkv-rate`` sets it if no ``KvUser`` runs in the test."""
+    repeat: int = 1
+    """How many times the list ``events`` runs."""
+
+    @property
+    def schedule(self) -> tuple[Event, ...]:
+        """The events in the order in which they run, with all repetitions."""
+        return repeated(self.events, self.repeat)
 
     @property
     def is_closed_loop(self) -> bool:
@@ -288,6 +303,7 @@ def plan_of(
     required = options.dkv_require.strip()
     terms = parse_requirement(required) if required else ()
     events = _events(options.dkv_events if listed is None else listed, options, terms)
+    _check_repeat(events, options.dkv_repeat)
     changes_per_s = None
     if has_fleet and not can_pace:
         if stages:
@@ -329,6 +345,7 @@ def plan_of(
         await_s=_await_s(options),
         has_fleet=has_fleet,
         changes_per_s=changes_per_s,
+        repeat=options.dkv_repeat,
     )
 
 
@@ -396,6 +413,28 @@ def _events(listed: str, options: argparse.Namespace, terms: tuple[Term, ...]) -
             "--dkv-events needs the same rate before and after each event: leave out the ramp or --dkv-find-limit"
         )
     return events
+
+
+def _check_repeat(events: tuple[Event, ...], count: int) -> None:
+    if count == 1:
+        return
+    if not events:
+        raise ValueError(
+            "--dkv-repeat repeats a list of events: add one, such as --dkv-events 'kill leader; start all'"
+        )
+    try:
+        check_repeatable(events, count)
+    except ValueError as error:
+        raise ValueError(f"--dkv-repeat {count}: {error}") from error
+
+
+def check_run_time(plan: Plan, window_s: float, run_time_s: float | None) -> None:
+    """Raise ValueError if the run time would end the test before the last repetition of its events."""
+    if plan.repeat > 1 and run_time_s and (needed_s := window_s + planned_s(plan.schedule, window_s)) > run_time_s:
+        raise ValueError(
+            f"--dkv-repeat {plan.repeat} takes about {needed_s:,.0f} s, and -t ends the test after {run_time_s:,g} s: "
+            "leave out -t, since the test ends with its last event"
+        )
 
 
 def planned_s(events: tuple[Event, ...], window_s: float) -> float:

@@ -54,7 +54,7 @@ def events_of(rows: Sequence[EventResult]) -> list[Event]:
 
     They need sorting because the table lists manually caused events last.
     """
-    events = [_event(number, row) for number, row in enumerate(rows) if number and row.window.at_s]
+    events = [_event(row.window.number_at(place), row) for place, row in enumerate(rows) if place and row.window.at_s]
     return sorted(events, key=lambda event: event.at_s)
 
 
@@ -78,7 +78,7 @@ def placed(axis: Axis, events: Sequence[Event]) -> list[Mark]:
 
 
 def _mark(axis: Axis, events: Sequence[Event]) -> Mark:
-    label = label_of([event.number for event in events])
+    label = label_of([*dict.fromkeys(event.number for event in events)])
     width = CHARACTER * len(label) + 8
     middle = (axis.x(events[0].at_s) + axis.x(events[-1].at_s)) / 2
     left = max(0, min(middle - width / 2, WIDTH - width))

@@ -24,6 +24,7 @@ from dkv_harness.report import theme
 from dkv_harness.results import event_result, event_table, record, stalls_by_name, wording
 from dkv_harness.results.event_result import EventResult, Unit, numbered
 from dkv_harness.results.record import Affects, Result
+from dkv_harness.results.repetitions import summarised
 from dkv_harness.runtime.masking import masked
 from dkv_harness.survey.survey import Health
 
@@ -128,8 +129,9 @@ def latest_event(rows: Sequence[EventResult]) -> str:
     costs = f"{stall}, {counted(row.failures.total(), 'failure')}{' so far' if row.is_unfinished else ''}"
     failed = sum(each.failures.total() for _, each in numbered(rows))
     in_all = f" ({counted(failed, 'failure')} in all)" if failed > row.failures.total() else ""
+    name = row.window.name_at(number).capitalize()
     return (
-        f'<div class="dkv"><p class="latest"><span>Event {number}, {escape(row.window.title)}:</span> '
+        f'<div class="dkv"><p class="latest"><span>{name}, {escape(row.window.title)}:</span> '
         f'<b>{costs}</b> <a href="#dkv-events">Table of events{in_all}</a></p></div>'
     )
 
@@ -206,7 +208,10 @@ def section(
     events = ""
     if rows:
         events = _events(rows, timeline.zero_s, result)
-        notes.append(_sentences([event_table.LEGEND, "the events' longest stall is marked"]))
+        legends = [event_table.LEGEND, "the events' longest stall is marked"]
+        notes.append(
+            _sentences([event_table.REPEATED_LEGEND] if any(row.window.repetition for row in rows) else legends)
+        )
     if rows and is_closed_loop:
         notes.append(_sentences([CLOSED_LOOP]))
     details = _details("notes", "Notes on the chart and the columns", paragraphs(notes))
@@ -237,14 +242,15 @@ def _events(rows: Sequence[EventResult], zero_s: float, result: Result | None) -
     """Render the table of events, followed by the notes that apply to this test's rows."""
     mark = record.mark(Affects.EVENTS, [result] if result else [])
     remarks = [_sentences(event_table.remarks(rows)), record.MARK_LEGEND if mark else ""]
-    by_name = stalls_by_name.grid(rows)
-    tables = _table(rows, zero_s, mark) + (grid(by_name) if by_name else "")
+    shown = summarised(rows)
+    by_name = stalls_by_name.grid(shown)
+    tables = _table(shown, zero_s, mark) + (grid(by_name) if by_name else "")
     return f"<h2>Events</h2>{tables}{paragraphs(filter(None, remarks))}"
 
 
 def _table(rows: Sequence[EventResult], zero_s: float, mark: str) -> str:
     worst_ms = max((row.stall_ms or 0 for row in rows[1:]), default=0)
-    fields = event_table.fields_of(zero_s)
+    fields = event_table.fields_of(rows, zero_s)
     markup = "<tr><th></th><th>event</th>"
     for field in fields:
         is_time = field.column and field.column.unit is Unit.MS

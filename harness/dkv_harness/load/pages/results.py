@@ -36,7 +36,7 @@ from dkv_harness.load.pages.page import document, picture, requests_section, sec
 from dkv_harness.load.verdict.differences import Subject
 from dkv_harness.load.verdict.verdict import FAILED, PASSED, Verdict
 from dkv_harness.report import fields, theme
-from dkv_harness.results import plots, record, statistics, wording
+from dkv_harness.results import plots, record, repetitions, statistics, wording
 from dkv_harness.results.kept_events import kept_rows
 from dkv_harness.results.measurements import (
     DEFINITIONS,
@@ -130,6 +130,7 @@ def definition_of(options: Namespace, plan: Plan, rates: Sequence[str]) -> dict[
     """
     definition = {"rate": " then ".join(rates)} if rates else {}
     definition |= {"client": "dkv's Python client, with its retries"} if plan.client != RAW else {}
+    definition |= {"repeat": f"the events run {plan.repeat} times"} if plan.repeat > 1 else {}
     if options.dkv_workload in ycsb.WORKLOADS:
         skew = "YCSB's skew" if options.dkv_zipf == ycsb.THETA else f"Zipf {options.dkv_zipf:g} over the records"
         definition["workload"] = f"{skew}, scattered inserts, a read-modify-write is one operation"
@@ -179,7 +180,7 @@ def write(path: Path, outcome: Outcome) -> None:
         files.figure(_highest_rate(outcome))
     _write_rows(path / SECONDS, _seconds(outcome.timeline))
     if outcome.listed:
-        files.events(kept_rows(outcome.listed, outcome.system, 1, outcome.verdict.costs, outcome.timeline.zero_s))
+        files.events(kept_rows(outcome.listed, outcome.system, 1, outcome.verdict.event_rows, outcome.timeline.zero_s))
     for node, text in outcome.logs.items():
         (path / LOGS).mkdir(exist_ok=True)
         write_atomically(path / LOGS / f"{node}.log", text.encode())
@@ -190,6 +191,7 @@ def write(path: Path, outcome: Outcome) -> None:
     lacking = ""
     try:
         images = {each.stem: plots.svg(each) for each in _over_rate(outcome)} | images
+        images = {each.stem: plots.svg(each) for each in repetitions.charts(outcome.verdict.event_rows)} | images
         images |= {each.stem: plots.svg(each) for each in _percentiles(result)}
     except ImportError:
         lacking = f"Some plots need matplotlib: {how_to_install('load')}."

@@ -196,6 +196,7 @@ class CoordinatingRun(Run):
         self._adopt(flags.plan_of(options, can_pace=self._has_our_users, has_fleet=bool(self._fleet_classes)))
         plan = self.plan
         self._check_users()
+        flags.check_run_time(plan, options.dkv_event_time, self._timer.run_time_s)
         self._keeper.reserve()
         if options.dkv_system != "dkv" and plan.workload and ycsb.Operation.SCAN in plan.workload.per_cent:
             raise ValueError(f"--dkv-workload {options.dkv_workload} needs scans, which an adapter does not have")
@@ -207,10 +208,16 @@ class CoordinatingRun(Run):
             self.say(sentence)
         self._note_faults()
         if plan.events:
-            roster = self.cluster.owned().load()
-            event_list.check_names(plan.events, list(roster.names) if roster else [])
+            self._check_node_names()
         if plan.workload or plan.events or may_start:
             self._preload.prepare(self.cluster, self.environment, plan)
+
+    def _check_node_names(self) -> None:
+        plan = self.plan
+        roster = self.cluster.owned().load()
+        event_list.check_names(plan.events, list(roster.names) if roster else [])
+        if roster and plan.repeat > 1:
+            event_list.check_enough_names(plan.schedule, roster.next_number)
 
     def _note_faults(self) -> None:
         """Print a warning for each fault that is active in the cluster and was not reported before.
@@ -286,7 +293,7 @@ class CoordinatingRun(Run):
                     f"dkv: the impact of --dkv-events is measured at {plan.rate_per_s} requests per second; "
                     "--dkv-rate changes that"
                 )
-            self._events.prepare(plan.events, options.dkv_system)
+            self._events.prepare(plan.schedule, options.dkv_system)
         if not self.is_running:  # It was stopped meanwhile.
             raise GreenletExit
         super()._start()

@@ -110,7 +110,7 @@ class Keeper:
             run.options, self._options_at_launch, plan, verdict.load, run.environment.host, rates
         )
         logs = {} if verdict.held else _ends_of_logs(run.cluster.run_dir)
-        listed = events.listed(plan.listed, verdict.costs)
+        listed = events.listed(plan.listed, verdict.event_rows)
         log = run.ledger.measured.log
         outcome = results.Outcome(
             system, cell, manifest, verdict, run.timeline, summary, listed, log, run.ledger.folded, logs

@@ -72,13 +72,13 @@ def of_watchers(windows: Sequence[EventWindow], watchers: Mapping[str, Mapping[i
 
     ``watchers`` maps each node to its number of open watches in each second.
     """
-    for number, window in enumerate(windows):
+    for place, window in enumerate(windows):
         if not window.command.startswith(_HIDDEN_FAULTS) or not window.nodes or window.error:
             continue
         if all(_count_before(window.at_s, watchers.get(node, {})) == 0 for node in window.nodes):
             yield Caveat(
-                f"event {number}, {window.command}, shows nothing about watches: {listed(window.nodes)} had no "
-                "watcher. Watchers do not return to a node after its restart, so put this event first",
+                f"{window.name_at(place)}, {window.command}, shows nothing about watches: {listed(window.nodes)} "
+                "had no watcher. Watchers do not return to a node after its restart, so put this event first",
                 (Affects.EVENTS,),
             )
 
@@ -90,7 +90,7 @@ def _count_before(at_s: float, counts: Mapping[int, float]) -> float | None:
 
 def of_left_out(windows: Sequence[EventWindow]) -> Iterator[Caveat]:
     """Warn of the events that the system under test does not support."""
-    titles = [f"{number} ({window.command})" for number, window in enumerate(windows) if window.left_out]
+    titles = {f"{each.number_at(place)} ({each.command})": None for place, each in enumerate(windows) if each.left_out}
     if titles:
         yield Caveat(f"the test left out {counted(len(titles), 'event')} that this system lacks: {', '.join(titles)}")
 

@@ -38,7 +38,8 @@ def reasons(breaches: Counter[Breach], terms: Sequence[Term], windows: Sequence[
 
 def _event_at(at_s: float, windows: Sequence[EventWindow]) -> int:
     """Return the number of the event whose window has this time, or 0."""
-    return next((number for number, each in enumerate(windows) if each.from_s <= at_s < (each.to_s or 0)), 0)
+    found = (each.number_at(place) for place, each in enumerate(windows) if each.from_s <= at_s < (each.to_s or 0))
+    return next(found, 0)
 
 
 def _is_counted(loss: Breach, number: int, terms: Sequence[Term]) -> bool:

@@ -14,7 +14,7 @@ from dataclasses import replace
 from dkv_harness.load.counters import requirement
 from dkv_harness.load.counters.latency import rounded, spellings
 from dkv_harness.load.counters.requirement import EACH_EVENT, Finding, Term
-from dkv_harness.results import percentiles, stalls_by_name
+from dkv_harness.results import percentiles, repetitions, stalls_by_name
 from dkv_harness.results.event_result import EventResult, TermResult
 from dkv_harness.results.request_log import Alike, Route
 
@@ -23,18 +23,28 @@ Histograms = Mapping[Route, Counter[int]]
 
 
 def results(terms: Sequence[Term], costs: Sequence[EventResult], requests: Iterable[Alike]) -> list[EventResult]:
-    """Return the rows of the table of events with their terms, and with each route under its title in all rows."""
+    """Return the rows of the table of events with their terms, and with each route under its title in all rows.
+
+    A repeated event has one row, with the worst result of each term.
+    """
     needs_requests = any(term.limit_ms and not _is_in_row(term) for term in terms)
     histograms = _histograms(costs, requests if needs_requests else ())
-    stalls_ms = stalls_by_name.of_rows(costs)
-    return [
-        _result(cost, _findings(terms, number, cost, histograms[number]), stalls_ms[number])
-        for number, cost in enumerate(costs)
-    ]
+    findings = defaultdict[int, list[Finding]](list)
+    for place, cost in enumerate(costs):
+        number = cost.window.number_at(place)
+        findings[number] += _findings(terms, number, cost, histograms[place])
+    rows = repetitions.summarised(costs)
+    stalls_ms = stalls_by_name.of_rows(rows)
+    return [_result(row, findings[number], stalls_ms[number]) for number, row in enumerate(rows)]
 
 
 def _result(cost: EventResult, findings: Iterable[Finding], stalls_ms: Mapping[str, float]) -> EventResult:
-    terms = {each.term.text: TermResult(each.held, each.value) for each in findings if each.value is not None}
+    by_term = defaultdict[Term, list[Finding]](list)
+    for finding in findings:
+        if finding.value is not None:
+            by_term[finding.term].append(finding)
+    worst = map(requirement.worst, by_term.values())
+    terms = {each.term.text: TermResult(each.held, each.value or 0) for each in worst}
     return replace(cost, terms=terms, stalls_ms={(title, ""): ms for title, ms in stalls_ms.items()})
 
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from dkv_harness.load.counters.bottleneck import Cores
 from dkv_harness.load.counters.folding import as_requests
 from dkv_harness.load.counters.ledger import Ledger
-from dkv_harness.load.counters.requirement import EACH_EVENT, EVENT_TIMES, Finding, Term, is_about
+from dkv_harness.load.counters.requirement import EVENT_TIMES, Finding, Term, covered, is_about
 from dkv_harness.load.verdict import table
 from dkv_harness.results import stalls, wording
 from dkv_harness.results.event_result import EventResult
@@ -56,11 +56,11 @@ def _of_sparse(term: Term, ordered: Sequence[Request], costs: Sequence[EventResu
     unnoticed.
     """
     gaps_ms = [
-        (stalls.unobserved_s(ordered, cost.window.at_s, cost.window.to_s) * 1e3, number)
-        for number, cost in enumerate(costs)
-        if number and term.event in (EACH_EVENT, number) and cost.window.to_s and not cost.window.left_out
+        (stalls.unobserved_s(ordered, cost.window.at_s, cost.window.to_s) * 1e3, name)
+        for name, cost in covered(term, costs)
+        if cost.window.to_s and not cost.window.left_out
     ]
-    gap_ms, number = max(gaps_ms, default=(0, 0))
+    gap_ms, name = max(gaps_ms, default=(0, ""))
     if gap_ms > (term.limit_ms or 0):
         gap = wording.duration(gap_ms)
-        yield f"{term.text} was not tested in event {number}: requests were too sparse, up to {gap} apart"
+        yield f"{term.text} was not tested in {name}: requests were too sparse, up to {gap} apart"

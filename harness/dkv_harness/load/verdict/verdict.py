@@ -27,7 +27,7 @@ from dkv_harness.load.pacing.limit import Step
 from dkv_harness.load.verdict import by_window, profile_text
 from dkv_harness.load.verdict.differences import Difference, Subject
 from dkv_harness.load.verdict.screen import Line, Rank, lines
-from dkv_harness.results import event_table, stalls_by_name
+from dkv_harness.results import event_table, repetitions, stalls_by_name
 from dkv_harness.results.causes import Profile
 from dkv_harness.results.event_result import REST, WARM_UP, EventResult, numbered
 from dkv_harness.results.load_record import LoadRecord
@@ -95,7 +95,7 @@ class Verdict:
     reasons: Sequence[Reason]
     findings: Sequence[Finding] = ()
     costs: Sequence[EventResult] = ()
-    """The table of events."""
+    """The table of events, with a row for each repetition."""
     steps: Sequence[Step] = ()
     history: Check | None = None
     lost_users_s: float = 0
@@ -115,6 +115,11 @@ class Verdict:
     def differing(self, subject: Subject) -> str:
         """Return the observed and the asked value, such as "6 of 500 users", or "" if they do not differ."""
         return next((each.short for each in self.differences if each.subject is subject), "")
+
+    @cached_property
+    def event_rows(self) -> list[EventResult]:
+        """The table of events as it is shown and kept, with one row for all repetitions of an event."""
+        return repetitions.summarised(self.costs)
 
     @property
     def fleet(self) -> str:
@@ -156,7 +161,7 @@ class Verdict:
         explained = self.explained
         diagnosis = profiling.diagnosis_of(explained, self.profile, self.plan.terms, self.plan.level, self.evidence)
         stall_ms = max((cost.stall_ms for cost in self.costs[1:] if cost.stall_ms is not None), default=None)
-        listed = self.costs[: len(self.plan.events) + 1] if self.plan.events else []
+        listed = self.costs[: len(self.plan.schedule) + 1] if self.plan.events else []
         windows = by_window.results(self.plan.terms, listed, self.evidence.requests())
         return msgspec.structs.replace(
             self.shown.latencies.result(self.shown.seconds),
@@ -257,21 +262,21 @@ class Verdict:
         if not any(cost.requests for cost in self.costs):
             return []
         ranks = [Rank.ALWAYS] * event_table.HEAD_LINES
-        for _, row in numbered(self.costs):
+        for _, row in numbered(self.event_rows):
             is_outside = row.command in (WARM_UP, REST)
             ranks.append(Rank.OUTSIDE_WINDOWS if is_outside and not row.failures else Rank.ALWAYS)
         found = [
             *lines(Rank.FIGURES, ""),
-            *map(Line, ranks, event_table.grid(self.costs, zero_s)),
-            *lines(Rank.ALWAYS, event_table.LEGEND),
-            *lines(Rank.CODES, *event_table.wrapped(event_table.cut_off(self.costs))),
+            *map(Line, ranks, event_table.grid(self.event_rows, zero_s)),
+            *lines(Rank.ALWAYS, event_table.legend(self.event_rows)),
+            *lines(Rank.CODES, *event_table.wrapped(event_table.cut_off(self.event_rows))),
             *lines(Rank.ALWAYS, *event_table.wrapped(event_table.event_remarks(self.costs))),
         ]
         if Cause.NO_LOAD not in self.causes:
             found += lines(Rank.ALWAYS, *event_table.wrapped(event_table.generator_remarks(self.costs)))
         if self.plan.is_closed_loop:
             found += lines(Rank.ALWAYS, CLOSED_LOOP)
-        if by_name := stalls_by_name.grid(self.costs):
+        if by_name := stalls_by_name.grid(self.event_rows):
             found += lines(Rank.STALLS_BY_NAME, "", *table(by_name, 1))
         if self.overtime_s:
             found += lines(Rank.ALWAYS, OVERTIME.format(self.overtime_s))

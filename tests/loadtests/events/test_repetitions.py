@@ -1,0 +1,140 @@
+"""``--dkv-repeat``: what is refused, what is judged, and what is shown and kept."""
+
+from dataclasses import replace
+from random import Random
+
+import pytest
+from dkv_harness.compare import comparison, settings
+from dkv_harness.experiment.event_driver import planned_windows
+from dkv_harness.experiment.event_list import check_enough_names
+from dkv_harness.load.counters.ledger import Ledger
+from dkv_harness.load.options import flags
+from dkv_harness.load.pages import page, results
+from dkv_harness.load.verdict.failures import Disturbances
+from dkv_harness.load.verdict.judging import Happened, judge
+from dkv_harness.results import recording, repetitions
+from dkv_harness.results.kept_events import kept_rows
+from dkv_harness.results.measurements import EventList
+
+from tests.harness.compare.load_tests import keep, load_test
+from tests.loadtests.pages.outcomes import outcome
+
+CRASHES = "kill leader; start all"
+STALLS_S = [0.1, 0.2, 0.9, 0.3, 0.4, 0.1, 0.2, 0.3, 0.2, 0.6]
+
+
+def plan_of(events=CRASHES, repeat=10, **options):
+    given = flags.completed(None)
+    vars(given).update(dkv_events=events, dkv_repeat=repeat, **options)
+    return flags.plan_of(given)
+
+
+def played(stalls_s=STALLS_S, required="", failing=()):
+    """Each event lasts 2 s. Each kill stalls one write, which fails in the repetitions ``failing``."""
+    plan = plan_of(repeat=len(stalls_s), dkv_require=required)
+    plan = replace(plan, rate_per_s=None)
+    windows = planned_windows(plan.schedule, 0)
+    for place, window in enumerate(windows):
+        window.from_s = window.at_s = window.done_s = 1 + 2 * place
+        window.to_s = window.from_s + 2
+    end_s = windows[-1].to_s
+    requests = [(tenth / 10 + 0.005, 0.005, "POST", "set", "") for tenth in range(10 * end_s)]
+    for repetition, (window, stall_s) in enumerate(zip(windows[1::2], stalls_s, strict=True), 1):
+        requests.append((window.at_s + 0.01 + stall_s, stall_s, "POST", "set", "RESET" * (repetition in failing)))
+    ledger = Ledger(0)
+    ledger.keeps_requests = True
+    for request in sorted(requests):
+        ledger.note(*request)
+    ledger.advance(end_s)
+    return judge(ledger, Happened(windows, Disturbances(3, [end_s - 2])), plan)
+
+
+@pytest.mark.parametrize(
+    ("events", "repeat", "refusal"),
+    [
+        ("", 2, "repeats a list of events"),
+        (CRASHES, 0, "expected a number from 1"),
+        (CRASHES, 1001, "at most 1,000 times"),
+        ("kill leader; at 9s start all", 2, "only the first event may have a time"),
+        ("kill leader", 2, "add `start`"),
+        ("pause follower; heal", 2, "add `resume`"),
+        ("add; leave follower; leave leader", 2, "would shrink each time"),
+        ("add; leave minority", 2, "would shrink each time"),
+        ("add; leave n1", 2, "n1 can leave the cluster only once"),
+    ],
+)
+def test_a_list_that_cannot_be_repeated_is_refused(events, repeat, refusal):
+    with pytest.raises(ValueError, match=refusal):
+        plan_of(events, repeat)
+
+
+@pytest.mark.parametrize("events", ["churn", "slow", "all", "busy", "transfer", "add"])
+def test_the_named_lists_can_be_repeated(events):
+    plan = plan_of(events, 3)
+    assert len(plan.schedule) == 3 * len(plan.events)
+
+
+def test_the_time_of_the_first_event_applies_once():
+    assert [event.at_s for event in plan_of(f"at 9s {CRASHES}", 2).schedule] == [9, None, None, None]
+
+
+def test_repetitions_are_refused_if_they_need_more_node_names_or_more_time():
+    check_enough_names(plan_of("add; leave follower", 96).schedule, 4)
+    with pytest.raises(ValueError, match="only 96 of 99 are left"):
+        check_enough_names(plan_of("add; leave follower", 97).schedule, 4)
+    flags.check_run_time(plan_of(), 4, 120)
+    with pytest.raises(ValueError, match="takes about 104 s"):
+        flags.check_run_time(plan_of(), 4, 60)
+
+
+def test_each_event_has_one_row_with_the_distribution_of_its_stall_and_all_its_failures():
+    verdict = played(failing=(2, 4))
+    first, second = (line for line in verdict.table(0) if line[:1].isdigit())
+    assert first.split()[:10] == ["1", "kill", "leader", "10", "250", "ms", "600", "ms", "900", "ms"]
+    assert (first.split()[-1], second.split()[-1]) == ("2", "0")
+    section = page.section(outcome(1).timeline, verdict.costs)
+    assert section.count("<td>kill leader</td>") == 1
+    (chart,) = repetitions.charts(verdict.event_rows)
+    assert chart.rows[0][1].values == pytest.approx(sorted(1e3 * stall_s for stall_s in STALLS_S))
+
+
+@pytest.mark.parametrize(
+    ("required", "finding"),
+    [
+        ("1.stall<800ms", "was 900ms in event 1 of repetition 3"),
+        ("stall<800ms", "was 900ms in event 1 of repetition 3"),
+        ("1.failures=0", "was 1 in event 1 of repetition 9"),
+    ],
+)
+def test_a_requirement_must_hold_in_every_repetition(required, finding):
+    verdict = played(required=f"{required},2.stall<10ms", failing=(9,))
+    assert [each.held for each in verdict.findings] == [False, True]
+    assert finding in verdict.missed[0]
+    assert not verdict.result.events[0].terms[required].held
+
+
+def test_a_requirement_names_an_event_of_the_list_and_no_repetition():
+    with pytest.raises(ValueError, match="does not list"):
+        plan_of(dkv_require="3.stall<1s")
+
+
+def kept(path, stalls_s):
+    verdict = played(stalls_s)
+    listed = EventList(CRASHES, tuple(CRASHES.split("; ")), 2, False, False)
+    run = load_test(events=verdict.result.events)
+    definition = results.definition_of(flags.completed(None), verdict.plan, ())
+    rows = tuple(kept_rows(listed, "dkv", 1, verdict.event_rows, 0))
+    keep(path, replace(run, events=rows, manifest=run.manifest | {"definition": definition}))
+    return recording.read(path)
+
+
+def test_kept_runs_are_compared_by_their_medians_and_only_with_the_same_count(tmp_path):
+    usual, outlier, slower, fewer = (
+        kept(tmp_path / str(place), stalls_s)
+        for place, stalls_s in enumerate([[0.1] * 3, [0.1, 1.5, 0.1], [0.9] * 3, [0.1] * 2])
+    )
+    codes = [comparison.compare(usual, other, Random(0)).exit_code for other in (outlier, slower, fewer)]
+    assert codes == [0, 1, 2]
+    assert "the events run 2 times" in settings.different_settings(usual, fewer)
+    for row in (outlier.events[1].cost, outlier.results[0].events[0]):
+        assert [each.stall_ms for each in (row, *row.repetitions)] == pytest.approx([100, 100, 1500, 100])
