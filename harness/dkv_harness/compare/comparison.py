@@ -51,7 +51,7 @@ def compare(a: Recording, b: Recording, rng: Random, thresholds: Thresholds = DE
     ]
     rows.sort(key=lambda row: wording.order(row.system))  # stable: dkv first, in its cells' order, then the peers
     found = _concluded(a, b, rows, mismatch, thresholds)
-    found = replace(found, rows=(*found.rows, *load_rows.of_usage(a, b)))
+    found = replace(found, rows=(*found.rows, *load_rows.of_usage(a, b), *load_rows.of_elections(a, b)))
     return replace(found, warnings=(*found.warnings, *notes.of_unmatched(a, b))) if not mismatch else found
 
 

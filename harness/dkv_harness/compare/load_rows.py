@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 from random import Random
+from statistics import fmean
 
 from dkv_harness.bench.summary import figure_label
 from dkv_harness.compare import settings
@@ -130,6 +131,21 @@ def of_usage(a: Recording, b: Recording) -> Iterator[ComparedRow]:
                 b=values[1],
                 verdict=Change.SHOWN,
             )
+
+
+def of_elections(a: Recording, b: Recording) -> Iterator[ComparedRow]:
+    """Yield a row with the elections that no command caused, per test. A median would hide those of a few tests."""
+    before, after = ([result.elections for result in run.results if result.elections is not None] for run in (a, b))
+    if before and after:
+        yield ComparedRow(
+            kind=RowKind.ELECTIONS,
+            what="elections that no command caused",
+            system=min(systems_of(a), default=OURS),
+            unit="",
+            a=fmean(before),
+            b=fmean(after),
+            verdict=Change.SHOWN,
+        )
 
 
 def of_guarantees(a: Recording, b: Recording) -> Iterator[ComparedRow]:

@@ -38,6 +38,7 @@ class RowKind(StrEnum):
     EVENT = "event"
     GUARANTEES = "guarantees"
     USAGE = "usage"
+    ELECTIONS = "elections"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

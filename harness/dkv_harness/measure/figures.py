@@ -68,7 +68,11 @@ USAGE = {
     "node_memory_mib": Column("node MiB", None, _of_busiest_node("memory_bytes", 2**-20)),
 }
 """The columns on resource usage: the highest mean CPU of any node, and the highest peak memory of any node."""
-COLUMNS = OVERALL | LATENCY_BY_KIND | COUNTS_BY_KIND | USAGE
+ELECTIONS = {"elections": Column("elections", None, lambda run: run.elections)}
+"""The elections that no command caused. They are what a shorter election timeout costs."""
+TOTALS = ("failed", *ELECTIONS)
+"""The columns that a table sums over the rounds, because their median would hide a rare occurrence."""
+COLUMNS = OVERALL | LATENCY_BY_KIND | COUNTS_BY_KIND | USAGE | ELECTIONS
 """The quantities by their names in the CSV file."""
 OF_EVENTS = {
     column.key: f"{column.title} ms" if column.unit is Unit.MS else column.title

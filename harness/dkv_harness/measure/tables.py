@@ -10,12 +10,14 @@ from dkv_harness.measure.figures import (
     CLUSTER,
     COLUMNS,
     COUNTS_BY_KIND,
+    ELECTIONS,
     LATENCY_BY_KIND,
     LIMIT,
     OF_EVENTS,
     OVERALL,
     QUIET,
     RATIOS,
+    TOTALS,
     UNDISTURBED,
     USAGE,
     Curve,
@@ -71,10 +73,10 @@ def by_kind(curve: Curve) -> list[list[str]]:
 
 
 def usage(curve: Curve) -> list[list[str]]:
-    """Return the table of what the busiest node used. It is empty if no node was seen."""
-    if not any(row.spread(column) for row in curve.rows for column in USAGE):
+    """Return the table of what the busiest node used, and of elections. It is empty if no node was seen."""
+    if not any(row.spread(column) for row in curve.rows for column in USAGE | ELECTIONS):
         return []
-    return _grid(curve, [_cells(curve, row, USAGE) for row in curve.rows])
+    return _grid(curve, [_cells(curve, row, USAGE | ELECTIONS) for row in curve.rows])
 
 
 def by_name(curve: Curve) -> list[list[str]]:
@@ -157,7 +159,7 @@ def _cells(curve: Curve, row: Row, columns: Iterable[str]) -> dict[str, str]:
         values = row.spread(column)
         if values is None:
             text = ""
-        elif column == "failed":
+        elif column in TOTALS:
             text = f"{sum(values.values):,.0f}"
         elif values.count == 1 or (column == "rate_per_s" and curve.offered_per_s(row)):
             text = wording.number(values.median)
@@ -196,6 +198,8 @@ def remarks(curve: Curve) -> Iterator[str]:
         yield "The first two tables' latencies include the events. Undisturbed is between the warm-up and event 1."
     if usage(curve):
         yield "Node CPU is the highest mean of any node, in % of a core, and node MiB is the highest peak of memory."
+    if any(row.spread(column) for row in curve.rows for column in ELECTIONS):
+        yield "Elections are those that no command caused, in all rounds together. They are not judged."
     if any(_ratio_cells(curve, curve.rows[0]).values()):
         yield "Ratios are to the first row."
     if required := requirement(curve):
@@ -285,6 +289,7 @@ def records(curve: Curve) -> Iterator[dict[str, Any]]:
             **_ranges(row, USAGE),
             **_ranges_by_name(curve, row),
             **_all_event_ranges(curve, row),
+            **_ranges(row, ELECTIONS),
         }
 
 

@@ -149,6 +149,8 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
     failure_messages: tuple[FailureMessage, ...] = ()
     broken_guarantees: tuple[str, ...] = ()
     """The reasons in ``missed`` that are a broken guarantee, or a history that is not linearizable."""
+    elections: int | None = None
+    """The number of elections that no command caused. It is None if no leader was seen, and before 0.18."""
 
     def at_rate(self, offered_per_s: int) -> Requests:
         """Return the statistics of all requests in the last ``--dkv-find-limit`` step that ran at ``offered_per_s``.

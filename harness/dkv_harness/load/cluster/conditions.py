@@ -20,7 +20,7 @@ from dkv_harness.cluster.supervision.control import ask
 from dkv_harness.cluster.verbs import partitions
 from dkv_harness.errors import HarnessError
 from dkv_harness.load.clients.targets import Access
-from dkv_harness.load.counters.timeline import LEADERLESS, LEADS, SILENT, STARTING, Condition, Headline, Poll
+from dkv_harness.load.counters.timeline import LEADERLESS, LEADS, SILENT, STARTING, Condition, Headline, Leader, Poll
 from dkv_harness.results.causes import Fault, Limiter
 from dkv_harness.survey import wording
 from dkv_harness.survey.status import NO_LEADER, NodeStatus
@@ -171,11 +171,16 @@ class ClusterPoller:
         self._addresses = {member.name: member.rest for member in survey.members}
         poll = _of_survey(survey, broken, serving, self._known_pids)
         nodes = [name for name in survey.names if name not in as_in_status.removed]
-        return replace(poll, nodes=nodes, headline=headline_of(as_in_status))
+        return replace(poll, nodes=nodes, headline=headline_of(as_in_status), leaders=leaders_of(survey))
 
 
 def headline_of(survey: Survey) -> Headline:
     return Headline(wording.headline(survey), health(survey))
+
+
+def leaders_of(survey: Survey) -> dict[int, Leader]:
+    leaders = {number: group.leader for number, group in (survey.groups or {1: survey}).items()}
+    return {number: Leader(its.name, its.status.term or 0) for number, its in leaders.items() if its and its.status}
 
 
 def is_unchanged(before: NodeStatus, now: NodeStatus | None) -> bool:
@@ -224,7 +229,8 @@ def of_nodes(addresses: Sequence[str], access: Access, kept: KeptConnections | N
     leader = survey.leader.name if survey.leader else None
     if any(len(status.groups) > 1 for status in statuses.values()):
         survey = replace(survey, table=observe.shard_table(survey, access, kept))
-    return Poll([_leading(leader), *faults], survey.voters if leader else None, addresses, _headline_by_name(survey))
+    voters = survey.voters if leader else None
+    return Poll([_leading(leader), *faults], voters, addresses, _headline_by_name(survey), leaders_of(survey))
 
 
 def _headline_by_name(survey: Survey) -> Headline:

@@ -29,7 +29,7 @@ from dkv_harness.interfaces import NotApplied, Unknown
 from dkv_harness.load.clients.asyncio_loop import wait
 from dkv_harness.load.clients.health import CHECK_S
 from dkv_harness.load.clients.targets import NoCluster
-from dkv_harness.load.cluster.conditions import headline_of
+from dkv_harness.load.cluster.conditions import headline_of, leaders_of
 from dkv_harness.load.cluster.event_process import EventProcess, Setup
 from dkv_harness.load.cluster.under_load import FILL_S, Batches, UnderLoad
 from dkv_harness.load.counters.timeline import LEADS, SILENT, Condition, Poll
@@ -224,10 +224,10 @@ class Foreign(UnderLoad):
         headline = headline_of(survey if self.run_dir else replace(survey, members=by_address))
         if self.run_dir:  # Use the testbed's names, and omit silent nodes: the testbed reports those with the cause.
             leading = [Condition.of(survey.leader.name, LEADS)] if survey.leader else []
-            return Poll(leading, nodes=survey.names, headline=headline)
+            return Poll(leading, nodes=survey.names, headline=headline, leaders=leaders_of(survey))
         leading = [Condition.of(survey.leader.rest, LEADS)] if survey.leader else []
         silent = [Condition.of(member.rest, SILENT) for member in survey.members if member.status is None]
-        return Poll([*leading, *silent], nodes=self.addresses, headline=headline)
+        return Poll([*leading, *silent], nodes=self.addresses, headline=headline, leaders=leaders_of(survey))
 
     def watchers(self, address: str) -> int | None:
         node = self.nodes[self.addresses.index(address)]

@@ -86,6 +86,7 @@ def conditions(cluster: UnderLoad, timeline: Timeline, users: Callable[[], int],
                 poll = latest
                 poll_began_s = began_s
                 ended.clear()
+                timeline.note_leaders(CLOCK.now_s(), poll.leaders)
                 note()
             sleep(POLL_S)
 

@@ -83,6 +83,21 @@ class Headline(NamedTuple):
     health: Health | None = None
 
 
+class Leader(NamedTuple):
+    """A Raft group's leader. ``term`` is 0 if the system reports none."""
+
+    node: str
+    term: int
+
+
+class Elections(NamedTuple):
+    """``number`` elections of one group, between the last poll that saw the old leader and the first with the new."""
+
+    from_s: float
+    to_s: float
+    number: int
+
+
 @dataclass(frozen=True, slots=True)
 class Poll:
     """The result of one poll of the cluster. Two polls are equal if they found the same conditions and voters.
@@ -94,6 +109,8 @@ class Poll:
     voters: Collection[str] | None = None
     nodes: Sequence[str] = field(default=(), compare=False)
     headline: Headline | None = field(default=None, compare=False)
+    leaders: Mapping[int, Leader] = field(default_factory=dict, compare=False)
+    """The leader of each group that has one, by the group's number."""
 
 
 class Usage(NamedTuple):
@@ -147,6 +164,9 @@ class Timeline:
         self.memberships: list[Membership] = []
         self.headline: Headline | None = None
         """The cluster's status line from the latest poll."""
+        self.elections: list[Elections] = []
+        self._leaders: dict[int, tuple[Leader, float]] = {}
+        """Each group's latest leader, and when a poll last saw it."""
         self.cores: defaultdict[str, BySecond] = defaultdict(BySecond)
         self.memory_bytes: defaultdict[str, BySecond] = defaultdict(BySecond)
         self._succeeded = BySecond()
@@ -270,6 +290,21 @@ class Timeline:
             changes += [Condition.of(name, LEAVES) for name in before if name not in voters]
             self.spans += [Span(change, now_s, now_s) for change in changes]
             self._voters = voters
+
+    def note_leaders(self, now_s: float, leaders: Mapping[int, Leader]) -> None:
+        """Record the elections since the last poll. A higher term shows one even if the same node has won."""
+        for group, leader in leaders.items():
+            before, seen_s = self._leaders.get(group, (leader, now_s))
+            if leader.term < before.term:  # A deposed leader does not know it yet.
+                continue
+            if leader != before:
+                self.elections.append(Elections(seen_s, now_s, max(1, leader.term - before.term)))
+            self._leaders[group] = leader, now_s
+
+    @property
+    def has_seen_leader(self) -> bool:
+        """It is false for a system without leaders, and if the nodes' status may not be read."""
+        return bool(self._leaders)
 
     def note_cluster(self, now_s: float, nodes: Sequence[str], headline: Headline | None) -> None:
         """Record the cluster's nodes and its status line. If ``nodes`` is empty, the known members stay members."""

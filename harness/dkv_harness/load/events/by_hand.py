@@ -20,7 +20,7 @@ from dkv_harness.cluster.operator import DISK_VERBS
 from dkv_harness.cluster.verbs.commands import DEFINITIONS
 from dkv_harness.experiment.event_driver import LEAD_S
 from dkv_harness.experiment.event_list import Event
-from dkv_harness.load.counters.timeline import JOINS, LEADERLESS, LEADS, LEAVES, SILENT, STARTING, Span
+from dkv_harness.load.counters.timeline import JOINS, LEADERLESS, LEADS, LEAVES, SILENT, STARTING, Elections, Span
 from dkv_harness.load.verdict.failures import Disturbances
 from dkv_harness.results import spontaneous
 from dkv_harness.results.event_result import EventWindow
@@ -115,6 +115,22 @@ def disturbed(seen: Seen, listed: Sequence[EventWindow], began_s: float, now_s: 
     aftermath = [span for span in seen.spans if span.condition.label == LEADERLESS or span.condition.state == STARTING]
     over_s = sorted([*(to_s for _, to_s in events), *(span.to_s for span in aftermath)])
     return Disturbances(min((from_s for from_s, _ in events), default=math.inf), over_s)
+
+
+def uncaused_elections(seen: Seen, elections: Iterable[Elections]) -> int:
+    """Count the elections that came neither during a command or its fault, nor just after it.
+
+    A node that stays down causes one election. It does not explain those among the other nodes afterwards.
+    """
+    ends = ends_s(seen.acts)
+    causes = [(act.began_s, act.done_s if act.verb in ("kill", "stop") else ends[act]) for act in seen.acts]
+    by_hand = (span for span in seen.spans if span.condition.state in (JOINS, LEAVES))
+    causes += [(span.from_s - UNSEEN_S, span.to_s) for span in by_hand]
+    return sum(
+        each.number
+        for each in elections
+        if not any(from_s <= each.to_s and each.from_s <= to_s + UNSEEN_S for from_s, to_s in causes)
+    )
 
 
 def _window(command: str, at_s: float, lead_s: float, to_s: float) -> EventWindow:

@@ -237,7 +237,15 @@ class EventRun:
         when = "before the first event" if self.windows else "during the test"
         unused = when if self._traffic and self._traffic.is_absent else ""
         history = self.judged.check if self.judged else None
-        return Happened(windows, self.disturbances(ended_s), history, unused_cluster=unused)
+        return Happened(
+            windows, self.disturbances(ended_s), history, unused_cluster=unused, elections=self._elections()
+        )
+
+    def _elections(self) -> int | None:
+        timeline = self._ledger.timeline
+        window = self._ledger.measured.window
+        measured = (each for each in timeline.elections if window.began_s < each.to_s <= window.ended_s)
+        return by_hand.uncaused_elections(self.seen(), measured) if timeline.has_seen_leader else None
 
     def listed(self, title: str, rows: Sequence[EventResult]) -> EventList | None:
         """Return the commands and settings of the events in ``rows``, for the saved results, or None if there are none.

@@ -111,6 +111,7 @@ class Verdict:
     differences: Sequence[Difference] = ()
     allowed_failures: str = ""
     """Why the test passes although requests failed."""
+    elections: int | None = None
 
     def differing(self, subject: Subject) -> str:
         """Return the observed and the asked value, such as "6 of 500 users", or "" if they do not differ."""
@@ -177,6 +178,7 @@ class Verdict:
             stored_keys=self.stored_keys,
             events=tuple(windows[1:]),
             load=self.load,
+            elections=self.elections,
             allowed_failures=self.allowed_failures if self.held else "",
             undisturbed=windows[0] if windows else None,
             terms={finding.term.text: finding.held for finding in self.findings},
