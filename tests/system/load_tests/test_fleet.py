@@ -237,3 +237,20 @@ def test_measure_runs_the_fleet_on_dkv_and_on_etcd(tmp_path):
         assert re.search(rf"^flag +{system} +\d", told, re.MULTILINE), told
         assert f"{system}: 1 node" in (tmp_path / f"curve/system-{system}/round-1/locust.log").read_text()
     assert "JSON gateway" in told
+
+
+def test_a_fleet_runs_its_own_task_after_each_wait(one_node, tmp_path):
+    own = "turns = []; wait_time = lambda self: self.turns.append('wait') or 0.01"
+    own += "; tasks = [lambda self: self.turns.append('task')]"
+    own += "; on_stop = lambda self: print('turns', *map(self.turns.count, ('wait', 'task')))"
+    words = (f"--dkv-run-dir={one_node.run_dir.path}", "-u", "1")
+    _, told, _ = locust(tmp_path, *words, settings=own, until="len(env.user_classes[0].turns) > 60")
+    waits, tasks = map(int, re.search(r"turns (\d+) (\d+)", told).groups())
+    assert tasks >= waits >= 30, told
+
+
+def test_tags_leave_a_named_fleet_running(one_node, tmp_path):
+    (tmp_path / "until.py").write_text(AFTER % succeeded("flag", "kv:get"))
+    words = ("-f", f"{ROOT / 'loadtests'},until.py", "FleetUser", "ReadHeavyUser", "--tags", "read", "--headless")
+    code, told = run(tmp_path, *LOCUST, *words, "-u", "2", "-r", "2", f"--dkv-run-dir={one_node.run_dir.path}")
+    assert (code, "a fleet of 1 instance" in told, "no tasks left" in told, "kv:set" in told) == (0, True, False, False)

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from pathlib import PurePath
 from typing import Any
 
-from locust import LoadTestShape
+from locust import LoadTestShape, tag
 from locust.env import Environment
 from locust.runners import WorkerRunner
 
@@ -55,6 +55,10 @@ def is_ours(user: Any) -> bool:
 def is_fleet(user: Any) -> bool:
     """Whether a user class is a ``FleetUser``, which sends to the cluster at its own pace."""
     return getattr(user, "is_fleet", False) is True
+
+
+def idle(user: Any) -> None:
+    """The task of a ``FleetUser`` that has none of its own. Locust needs one."""
 
 
 def uses_cluster(user: Any) -> bool:
@@ -149,8 +153,15 @@ def drop_unnamed_users(environment: Environment, options: Namespace) -> None:
     environment.user_classes[:] = list(filter(stays, environment.user_classes)) or environment.user_classes
 
 
+def _is_named(user: Any, options: Namespace) -> bool:
+    """Whether a class was selected. One that runs only if it is selected has passed ``drop_unnamed_users``."""
+    return user.__name__ in (getattr(options, "user_classes", None) or ()) or "only_by_name_or_file" in vars(user)
+
+
 def drop_idle_users(environment: Environment, options: Namespace) -> None:
     """Remove the user classes that have no task left after Locust's tag filters. Such users would fail when started.
+
+    A fleet that was selected by name stays, since its load does not come from tasks.
 
     Raises ValueError if that removes every class and one of them was dkv's. If none was dkv's, Locust prints its own
     error.
@@ -169,4 +180,10 @@ def drop_idle_users(environment: Environment, options: Namespace) -> None:
             "no task matches the tags. The tags are read, write, get, set and delete. With the user class WideUser "
             "there are also scan and txn, and with WatchUser there is watch"
         )
-    environment.user_classes[:] = busy or environment.user_classes
+    staying = [
+        user for user in environment.user_classes if user in busy or (is_fleet(user) and _is_named(user, options))
+    ]
+    environment.user_classes[:] = staying or environment.user_classes
+    for user in environment.user_classes:
+        if is_fleet(user) and user not in busy:  # Otherwise Locust would warn that its users will fail.
+            user.tasks = [tag(*wanted)(lambda _: None) if wanted else idle]

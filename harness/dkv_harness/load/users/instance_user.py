@@ -5,11 +5,15 @@ It does not derive from ``KvUser``, because the pacer must not add instances to 
 
 from __future__ import annotations
 
-from locust import User, constant, task
+from typing import Any
+
+from locust import User, constant
+from locust.env import Environment
 from locust.exception import StopUser
 
 from dkv.client import Client
 from dkv_harness.load.fleet.instance import Instance
+from dkv_harness.load.pacing.choices import idle
 from dkv_harness.load.run import run_of
 
 
@@ -49,6 +53,16 @@ class InstanceUser(User):
     """The instance's own client, from ``on_start`` on. It is None if the system under test is not dkv."""
     _instance: Instance | None = None
 
+    def __init_subclass__(cls, **options: Any) -> None:
+        """Give a class without tasks the task ``idle``. Inherited, it would take turns from a class's own tasks."""
+        super().__init_subclass__(**options)
+        cls.tasks = [task for task in cls.tasks if task is not idle] or [idle]
+
+    def __init__(self, environment: Environment) -> None:
+        super().__init__(environment)
+        if not self.tasks:  # Locust has filtered them by tags, but an instance works in the background.
+            self.tasks = [idle]
+
     def on_start(self) -> None:
         run = run_of(self.environment)
         if not run.has_nodes:  # ``Run`` has already reported why.
@@ -66,7 +80,3 @@ class InstanceUser(User):
         instance, self._instance = self._instance, None
         if instance is not None:
             self._fleets.stop_instance(instance)
-
-    @task
-    def idle(self) -> None:
-        """Do nothing. Locust needs a task."""
