@@ -61,10 +61,11 @@ jobs:
           cache: pip
           cache-dependency-path: pyproject.toml
       - run: pip install -e '.[load]'
-      - name: A kill, a restart, a join and a leave fail no request
+      - name: A pause, a kill, a restart, a join and a leave fail no request
         run: |
           locust -f "$(dkv-harness loadtests)" --headless --dkv-nodes 3 --dkv-rate 200 --dkv-out runs/load \
-            --dkv-events 'kill leader; start all; add; leave follower' --dkv-require 'events.failures=0'
+            --dkv-events 'pause leader; resume all; kill leader; start all; add; leave follower' \
+            --dkv-require 'events.failures=0,1.stall<3s'
       - if: always() && hashFiles('runs/load/summary.md') != ''
         run: grep -v '^!\[' runs/load/summary.md >> "$GITHUB_STEP_SUMMARY"  # The plots are in the artifact.
       - if: always()

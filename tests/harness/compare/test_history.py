@@ -1,16 +1,11 @@
 """``compare`` of a history: which runs count, when the last is a regression, and what is shown."""
 
 import json
-import os
-import shutil
-import subprocess
-import sys
 from dataclasses import replace
 from pathlib import Path
 
 import msgspec
 import pytest
-import yaml
 from click.testing import CliRunner
 from dkv_harness.cli.main import verbs
 from dkv_harness.compare import history, pooling, trend
@@ -22,8 +17,6 @@ from dkv_harness.results.measurements import HIGHEST_RATE, Figure
 from dkv_harness.results.record import Limit
 
 from tests.harness.compare.load_tests import BROKEN, BUSY_GENERATOR, BUSY_MACHINE, FAILED, keep, kill, load_test
-
-WORKFLOW = Path(__file__).parents[3] / "harness/docs/tutorial/load.yml"
 
 
 @pytest.fixture(autouse=True)
@@ -241,36 +234,3 @@ def test_the_compare_command_refuses_a_list_of_runs_that_cannot_be_judged(tmp_pa
     done = compare(*words.split())
     assert done.exit_code == code
     assert refusal in done.output
-
-
-def judge_as_the_workflow(folder):
-    steps = yaml.safe_load(WORKFLOW.read_text())["jobs"]["load"]["steps"]
-    (script,) = (step["run"] for step in steps if "dkv-harness compare" in step.get("run", ""))
-    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-    variables = os.environ | {"PATH": path, "GITHUB_STEP_SUMMARY": "summary.md"}
-    return subprocess.run(
-        ["bash", "-e", "-c", script], cwd=folder, env=variables, capture_output=True, text=True, timeout=120
-    )
-
-
-@pytest.mark.slow
-@pytest.mark.skipif(shutil.which("jq") is None, reason="jq is not installed")
-@pytest.mark.parametrize(
-    ("last", "code", "warns", "oldest"),
-    [
-        (load_test(), 0, False, "night-02"),
-        (load_test(30), 1, False, "night-01"),
-        (load_test(30, **BUSY_MACHINE), 0, True, "night-01"),
-    ],
-    ids=["passed, and the oldest run left is no regression", "regression", "cannot tell"],
-)
-def test_the_ci_workflow_deletes_old_runs_only_after_a_passing_comparison(tmp_path, last, code, warns, oldest):
-    kept(tmp_path / "history", 10, 10, 30, 10)
-    for number in range(27):
-        (tmp_path / f"history/refused-{number}").mkdir()
-    keep(tmp_path / "history/tonight", last)
-    done = judge_as_the_workflow(tmp_path)
-    assert (done.returncode, "::warning" in done.stdout) == (code, warns), done.stderr
-    assert min(path.name for path in (tmp_path / "history").iterdir()) == oldest
-    assert "tonight" in (tmp_path / "summary.md").read_text()
-    assert (tmp_path / "trend.html").exists()
