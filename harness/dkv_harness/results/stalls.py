@@ -24,6 +24,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
+from dkv_harness.results.fleet_rows import NO_WAIT
 from dkv_harness.results.request_log import Request, Route
 
 RARE_S = 0.5
@@ -118,6 +119,8 @@ class Outages(Generic[Owner]):
         """When the last request ended."""
 
     def add(self, owner: Owner, request: Request) -> None:
+        if request.route in NO_WAIT:
+            return
         ended_s = request.ended_s
         self._began_s = min(self._began_s, request.began_s)
         self.ended_s = max(self.ended_s, ended_s)

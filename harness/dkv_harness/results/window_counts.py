@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from dkv_harness.results import recovery
+from dkv_harness.results.fleet_rows import NO_WAIT
 from dkv_harness.results.percentiles import percentile
 from dkv_harness.results.recovery import Disturbance, Recovery
 from dkv_harness.results.request_log import Request, Route
@@ -92,7 +93,7 @@ class LongestStalls:
 
     def note(self, request: Request, stall_s: float) -> None:
         key = request.route, request.is_write
-        if stall_s > self.net_s.get(key, -math.inf):
+        if stall_s > self.net_s.get(key, -math.inf) and request.route not in NO_WAIT:
             self.gross_s[key] = max(stall_s, self.gross_s.get(key, 0.0))
             self.net_s[key] = max(stall_s - request.held_s, self.net_s.get(key, 0.0))
 

@@ -201,6 +201,10 @@ class Connection(ABC, AdapterCode):
         """Create a lease that lasts for at least ``ttl_s``, and return a handle that works at any node."""
         raise self._lacks("grant_lease")
 
+    def granted_ttl_s(self, lease: Any, asked_s: int) -> float:
+        """Return the TTL of a lease from ``grant_lease``. Override it if the system may grant more than was asked."""
+        return asked_s
+
     async def renew_lease(self, lease: Any) -> bool:
         """Restart a lease's TTL. Returns False if it has expired."""
         raise self._lacks("renew_lease")

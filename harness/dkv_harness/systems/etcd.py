@@ -14,7 +14,7 @@ import hashlib
 import re
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import aclosing
-from typing import Any
+from typing import Any, NamedTuple
 
 from dkv_harness.cluster import crashes
 from dkv_harness.interfaces import Change, Mismatch, NotApplied, Unknown, Version
@@ -121,6 +121,13 @@ def decode(text: str) -> str:
     return base64.b64decode(text).decode()
 
 
+class Lease(NamedTuple):
+    """``ttl_s`` is what etcd has granted. That is at least one and a half election timeouts, so 2 s by default."""
+
+    id: str
+    ttl_s: int
+
+
 class EtcdConnection(HttpConnection):
     """A connection to one member's JSON gateway. Any member accepts any request."""
 
@@ -153,39 +160,46 @@ class EtcdConnection(HttpConnection):
         """Acquire the lock with a new lease, which is never renewed, and return the lease's id."""
         lease = await self.grant_lease(ttl_s)
         await self.lock_with_lease(f"lock/{name}", lease)
-        return lease
+        return lease.id
 
     async def unlock(self, held: str) -> None:
-        await self.revoke_lease(held)
+        await self._revoke(held)
 
-    async def grant_lease(self, ttl_s: int) -> str:
-        return str((await self.call("/v3/lease/grant", {"TTL": ttl_s}))["ID"])
+    async def grant_lease(self, ttl_s: int) -> Lease:
+        reply = await self.call("/v3/lease/grant", {"TTL": ttl_s})
+        return Lease(str(reply["ID"]), int(reply.get("TTL", ttl_s)))
 
-    async def renew_lease(self, lease: str) -> bool:
-        reply = await self.call("/v3/lease/keepalive", {"ID": lease})
+    def granted_ttl_s(self, lease: Lease, asked_s: int) -> float:
+        return lease.ttl_s
+
+    async def renew_lease(self, lease: Lease) -> bool:
+        reply = await self.call("/v3/lease/keepalive", {"ID": lease.id})
         if "result" not in reply:  # The reply is a stream of one message, whose error has the status 200.
             raise Unknown(message(reply))
         return int(reply["result"].get("TTL", 0)) > 0
 
-    async def revoke_lease(self, lease: str) -> None:
+    async def revoke_lease(self, lease: Lease) -> None:
+        await self._revoke(lease.id)
+
+    async def _revoke(self, lease_id: str) -> None:
         try:
-            await self.call("/v3/lease/revoke", {"ID": lease})
+            await self.call("/v3/lease/revoke", {"ID": lease_id})
         except Unknown as error:
             if not error.code.endswith(NO_LEASE):
                 raise
 
-    async def write_all(self, values: Mapping[str, str], lease: str | None = None) -> int:
-        puts = [put_request(key, value) | ({"lease": lease} if lease else {}) for key, value in values.items()]
+    async def write_all(self, values: Mapping[str, str], lease: Lease | None = None) -> int:
+        puts = [put_request(key, value) | ({"lease": lease.id} if lease else {}) for key, value in values.items()]
         if len(puts) == 1:
             return revision_of(await self.call("/v3/kv/put", puts[0]))
         return revision_of(await self.call("/v3/kv/txn", {"success": [{"requestPut": put} for put in puts]}))
 
-    async def lock_with_lease(self, name: str, lease: str) -> None:
+    async def lock_with_lease(self, name: str, lease: Lease) -> None:
         """Acquire the lock ``name`` under ``lease``, waiting if necessary.
 
         etcd stores the holder and the waiters as keys under the prefix ``name/``.
         """
-        await self.call("/v3/lock/lock", {"name": encode(name), "lease": lease})
+        await self.call("/v3/lock/lock", {"name": encode(name), "lease": lease.id})
 
     async def revision(self) -> int:
         return revision_of(await self.call("/v3/kv/range", range_of("\0")))

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 from dkv_harness.load.fleet import detectors
-from dkv_harness.load.fleet.detectors import Changes, Expiries, Leadership, Presence, Report
+from dkv_harness.load.fleet.detectors import Changes, Discoveries, Expiries, Leadership, Presence, Report
 from dkv_harness.load.fleet.shape import Series, parse_value, shape_of
 
 FLAG = Series("flag", ("f",), 1.0)
@@ -14,6 +14,7 @@ DEPLOY = Series("deploy", ("a", "b", "c"), 1.0)
 MISSED, REPEATED = "EVENT_MISSED", "EVENT_REPEATED"
 SETTINGS = {"ttl_s": 10, "changes_per_s": 5, "deploy_keys": 2, "deploy_period_s": 3, "value_bytes": 100}
 SETTINGS |= {"contenders": 3, "death_period_s": 2, "overdue_s": 15}
+SETTINGS |= {"takeover_period_s": None, "discovery_period_s": None}
 
 
 def codes_of(deliveries, series=FLAG, opened_s=-5.0):
@@ -108,15 +109,15 @@ def test_a_second_lock_holder_is_an_error_only_while_the_first_still_holds_the_l
 
 @pytest.mark.parametrize(("removed_s", "took_s", "code"), [(12, 1, ""), (10.99, 0, ""), (10.9, 0, "EXPIRED_EARLY")])
 def test_the_expiry_delay_is_measured_from_the_end_of_the_ttl(removed_s, took_s, code):
-    expiries = Expiries(10)
-    expiries.sent("k", 1)
+    expiries = Expiries(15)
+    expiries.sent("k", 10, 1)
     assert expiries.removed("k", removed_s) + expiries.removed("k", 99) == [Report("expiry", took_s, code)]
 
 
 def test_the_oldest_unexpired_key_is_forgotten_when_too_many_are_tracked():
-    expiries = Expiries(10)
+    expiries = Expiries(15)
     for number in range(detectors.DEAD_KEYS_MAX + 1):
-        expiries.sent(str(number), 0)
+        expiries.sent(str(number), 10, 0)
     assert (len(expiries.removed("0", 20)), len(expiries.removed("1", 20))) == (0, 1)
 
 
@@ -131,7 +132,15 @@ def test_fleet_settings_come_from_the_user_class_and_the_change_rate_from_the_fl
 
 
 @pytest.mark.parametrize(
-    ("name", "value"), [("ttl_s", 0), ("ttl_s", "10s"), ("deploy_keys", 1001), ("contenders", 1.5)]
+    ("name", "value"),
+    [
+        ("ttl_s", 0),
+        ("ttl_s", "10s"),
+        ("deploy_keys", 1001),
+        ("contenders", 1.5),
+        ("ttl_s", None),
+        ("takeover_period_s", 0),
+    ],
 )
 def test_an_invalid_class_attribute_is_refused_with_its_name(name, value):
     with pytest.raises(ValueError, match=rf"Mine\.{name} is .*: expected a"):
@@ -139,12 +148,78 @@ def test_an_invalid_class_attribute_is_refused_with_its_name(name, value):
 
 
 def test_only_acknowledged_keys_under_an_uninterrupted_watch_are_reported_as_expiring_late():
-    expiries = Expiries(10)
+    expiries = Expiries(15)
     for key in ("stays", "expires", "refused"):
-        expiries.sent(key, 0)
-    expiries.acknowledged("stays")
-    expiries.acknowledged("expires")
+        expiries.sent(key, 10, 0)
+    expiries.acknowledged("stays", 10)
+    expiries.acknowledged("expires", 10)
     expiries.removed("expires", 11)
-    assert expiries.outlived_s(15) == [5]
+    assert expiries.due_s() == [10]
     expiries.interrupted()
-    assert expiries.outlived_s(15) == []
+    assert expiries.due_s() == []
+
+
+@pytest.mark.parametrize(
+    ("restarts_ttls", "granted_s", "leaderless_s", "elections_s", "overdue_at_s"),
+    [
+        pytest.param(False, 10, (), (), [26], id="a calm store"),
+        pytest.param(False, 12, (), (), [28], id="a longer TTL was granted"),
+        pytest.param(False, 10, range(5, 35), (), [56], id="all nodes were paused"),
+        pytest.param(False, 10, (), (5, 10, 15), [29], id="each failover adds a second"),
+        pytest.param(True, 10, (), (20,), [47], id="etcd restarts the TTL"),
+        pytest.param(True, 10, (), range(5, 100, 5), [], id="repeated kills on etcd"),
+    ],
+)
+def test_a_key_fails_once_when_it_is_later_than_its_store_allows(
+    restarts_ttls, granted_s, leaderless_s, elections_s, overdue_at_s
+):
+    expiries = Expiries(15, restarts_ttls=restarts_ttls)
+    expiries.sent("k", 10, 0)
+    expiries.acknowledged("k", granted_s)
+    found = []
+    for now_s in range(100):
+        elections = sum(at_s <= now_s for at_s in elections_s)
+        reports = expiries.overdue(now_s, is_serving=now_s not in leaderless_s, elections=elections)
+        found += [(now_s, report) for report in reports]
+    assert found == [(at_s, Report("expiry", at_s - granted_s, "EXPIRED_LATE")) for at_s in overdue_at_s]
+
+
+def test_a_pause_of_locust_makes_no_key_overdue():
+    expiries = Expiries(15)
+    expiries.sent("k", 10, 0)
+    expiries.acknowledged("k", 10)
+    assert not any(expiries.overdue(now_s, is_serving=True, elections=0) for now_s in (0, 100))
+
+
+def test_a_fleet_without_the_opt_in_rows_keeps_its_description():
+    def description(**more):
+        return shape_of(SimpleNamespace(__name__="Mine", **SETTINGS | more), "t", None).description
+
+    assert description().endswith("contenders 3, death_period_s 2, overdue_s 15")
+    assert description(takeover_period_s=4) == f"{description()}, takeover_period_s 4"
+
+
+def discoveries_of(*instances):
+    discoveries = Discoveries(period_s=10, overdue_s=15)
+    for instance in instances:
+        discoveries.opened(instance, 0)
+    return discoveries
+
+
+def test_a_discovery_lasts_until_the_last_instance_that_was_watching_has_seen_it():
+    discoveries = discoveries_of("quick", "slow", "stopping")
+    discoveries.opened("starting", 10)
+    discoveries.heard("quick", 1, 10, 10.5)
+    discoveries.left("stopping")
+    assert (discoveries.check(11), discoveries.due_s()) == ([], [10])
+    discoveries.heard("slow", 1, 10, 12)
+    discoveries.heard("quick", 1, 10, 13)
+    assert (discoveries.check(14), discoveries.check(15)) == ([Report("discovery", 2)], [])
+
+
+def test_a_registration_that_no_instance_sees_fails_once():
+    discoveries = discoveries_of("cut off")
+    discoveries.heard("cut off", 1, 10, 11)
+    reports = [report for now_s in range(11, 40) for report in discoveries.check(now_s)]
+    assert reports == [Report("discovery", 1), Report("discovery", 16, "EVENT_TIMEOUT")]
+    assert discoveries.due_s() == [20, 30]

@@ -40,7 +40,8 @@ def test_the_minimum_locust_version_matches_pyproject_toml(parts) -> None:
 
 
 def test_only_the_patches_package_uses_private_attributes_of_locust() -> None:
-    private = re.compile(r"(?<!self)(?<!super\(\))\._(?!_|replace|make)\w+|unhandled_greenlet_exception")
+    """``_ask`` belongs to dkv's own client."""
+    private = re.compile(r"(?<!self)(?<!super\(\))\._(?!_|replace|make|ask\b)\w+|unhandled_greenlet_exception")
     folders = {
         path.parent.name
         for path in Path(load.__file__).parent.rglob("*.py")

@@ -6,7 +6,7 @@ from dataclasses import replace
 import msgspec
 import pytest
 from dkv_harness.load.clients import replies
-from dkv_harness.load.counters.ledger import Ledger, Users
+from dkv_harness.load.counters.ledger import Ledger, Users, Wait
 from dkv_harness.load.counters.requirement import check_names, parse_requirement
 from dkv_harness.load.counters.timeline import Usage
 from dkv_harness.load.counters.window import MESSAGES_MAX
@@ -242,9 +242,10 @@ def test_with_tls_the_warning_about_too_many_instances_begins_above_fifty():
 
 
 def test_keys_that_still_exist_long_after_their_ttl_cause_a_warning():
-    assert not [*blind_spots.of_expiries([-5, 0.5])]
-    (caveat,) = blind_spots.of_expiries([-5, 0.5, 4, 12])
-    assert "lacks 2 keys" in caveat.text
+    delays = [Wait(0, age_s, "FLEET", "expiry") for age_s in (0.5, 4, 12)]
+    assert not [*blind_spots.of_delays(delays[:1])]
+    (caveat,) = blind_spots.of_delays(delays)
+    assert "2 keys had not expired" in caveat.text
     assert "up to 12.0 s" in caveat.text
 
 

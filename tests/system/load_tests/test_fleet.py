@@ -87,6 +87,8 @@ def test_a_fleet_loses_no_registration_or_lock_during_a_failover_of_a_sharded_cl
     assert (names["registration"]["succeeded"], names["lock"]["succeeded"]) == (6, 1)
     assert {"flag", "deploy", "write"} <= result["events"][0]["stalls_ms"].keys()
     assert "stall by name" in told
+    assert "proved nothing about TTLs" in told
+    assert names.keys().isdisjoint({"takeover", "discovery"})
 
 
 def test_the_fleet_uses_the_cluster_named_by_the_host_flag(one_node, start, tmp_path):
@@ -172,11 +174,33 @@ def test_changes_that_never_arrive_fail_the_test_and_count_as_a_stall(one_node, 
     assert (code, result["terms"]) == (1, {"flag.stall<1s": False, "failures=0": False}), told
 
 
-def test_keys_that_still_exist_long_after_their_ttl_cause_a_warning(testbed, tmp_path):
+def test_keys_are_not_overdue_while_all_nodes_are_paused_but_count_with_their_delay(testbed, tmp_path):
     testbed.up(1)
     words = events(testbed, "at 2s pause all; at 11s resume all")  # TTLs do not run while no node does.
-    _, told, result = locust(tmp_path, *words, settings="ttl_s = 6; contenders = 0")
-    assert any("the row expiry lacks" in warning["text"] for warning in result["warnings"]), told
+    settings = "ttl_s = 6; contenders = 0; overdue_s = 2; takeover_period_s = 1"
+    _, told, result = locust(tmp_path, *words, settings=settings)
+    assert any("keys had not expired" in warning["text"] for warning in result["warnings"]), told
+    assert max(map(int, result["names"]["expiry"]["waits_us"])) > 3e6
+    assert "EXPIRED_LATE" not in told
+
+
+def test_a_store_whose_watches_see_no_expiry_fails_the_test(testbed, tmp_path):
+    start_mutant(testbed, "silent-expiry")
+    words = (f"--dkv-run-dir={testbed.run_dir.path}", LOSSES_ALLOWED)
+    until = "env.dkv.latencies.failed_with('EXPIRED_LATE')"
+    code, told, result = locust(tmp_path, *words, settings="ttl_s = 1; overdue_s = 1", until=until)
+    assert (code, broken(result)) == (1, {"EXPIRED_LATE"}), told
+
+
+@pytest.mark.parametrize("system", ["dkv", pytest.param("etcd", marks=needs_etcd)])
+def test_a_fleet_times_takeovers_and_discoveries_if_its_class_asks_for_them(tmp_path, system):
+    words = (f"--dkv-system={system}", "--dkv-nodes=1", LOSSES_ALLOWED, *workers())
+    settings = "ttl_s = 1; takeover_period_s = 1; discovery_period_s = 0.3"
+    code, told, result = locust(tmp_path, *words, settings=settings, until=succeeded("takeover", "discovery", "expiry"))
+    assert code == 0, told
+    assert "proved nothing about TTLs" not in told
+    if system == "etcd":  # It grants 2 s. Counted from the 1 s that was asked for, each would be a second late.
+        assert min(map(int, result["names"]["expiry"]["answers_us"])) < 1e6, told
 
 
 def test_pausing_a_node_without_watchers_causes_a_warning(testbed, tmp_path):

@@ -17,7 +17,8 @@ from dkv import slots
 from dkv.client.transport.http1 import ReplyReader
 from dkv.errors import DkvError
 from dkv.protocol import invitations
-from dkv_harness.load.clients import fleet_rows, open_files
+from dkv_harness.load.clients import open_files
+from dkv_harness.results import fleet_rows
 from dkv_harness.runtime.masking import masked_message
 
 UNREACHABLE = "UNREACHABLE"

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from dkv_harness.load.clients import fleet_rows
+from dkv_harness.results import fleet_rows
 
 MISSED = "EVENT_MISSED"
 """The failure code for a watch that silently skipped an acknowledged change.
@@ -18,6 +18,7 @@ REPEATED = "EVENT_REPEATED"
 """The failure code for a watch that delivered a change whose revision is not above the key's previous revision."""
 TWO_LEADERS = "TWO_LEADERS"
 EXPIRED_EARLY = "EXPIRED_EARLY"
+EXPIRED_LATE = "EXPIRED_LATE"
 REGISTRATION_LOST = "REGISTRATION_LOST"
 LOCK_LOST = "LOCK_LOST"
 LATE = "EVENT_TIMEOUT"
@@ -33,10 +34,15 @@ VIOLATIONS = {
     EXPIRED_EARLY: "a key expired before its TTL",
 }
 """The failure codes that always fail a test, each with its description."""
-LOSSES = {REGISTRATION_LOST: "a living instance's key vanished", LOCK_LOST: "the leader lost its lock"}
-"""The failure codes for a lost key or lock. They fail a test unless a requirement allows them.
+LOSSES = {
+    REGISTRATION_LOST: "a living instance's key vanished",
+    LOCK_LOST: "the leader lost its lock",
+    EXPIRED_LATE: "a dead instance's key or lock stayed long after its TTL",
+}
+"""The failure codes that fail a test unless a requirement allows them.
 
-Even a correct store causes them if an outage lasts longer than the TTL.
+Even a correct store loses keys and locks if an outage lasts longer than the TTL, and no store promises an exact time
+for an expiry.
 """
 
 

@@ -12,9 +12,9 @@ from enum import StrEnum
 from typing import Any
 
 from dkv.notation import counted
-from dkv_harness.load.clients.fleet_rows import NO_WAIT
 from dkv_harness.load.clients.replies import is_write
 from dkv_harness.results import percentiles, statistics, wording
+from dkv_harness.results.fleet_rows import NO_WAIT
 from dkv_harness.results.record import Requests, Result, latency_table
 from dkv_harness.results.request_log import Route, title_of
 from dkv_harness.runtime.terminal import table
@@ -132,7 +132,7 @@ class Latencies:
 
     @property
     def reads(self) -> set[Route]:
-        return self.routes() - self.writes - {NO_WAIT}
+        return self.routes() - self.writes - NO_WAIT
 
     def _sum(self, name: Which, *parts: Part) -> Counter[Any]:
         together = Counter[Any]()
@@ -192,7 +192,7 @@ class Latencies:
         For a name that occurs only outside the measured interval, such as a logout, the successes outside it are used.
         """
         if name is None:
-            name = self.routes() - {NO_WAIT}
+            name = self.routes() - NO_WAIT
         answers = self._timed(name, Part.ANSWERED, Part.ANSWERED_LATER)
         waits = self._sum(name, Part.WAITED, Part.OPEN)
         return (answers, waits) if answers or waits else (self._timed(name, Part.ANSWERED_OUTSIDE), waits)

@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from copy import copy, deepcopy
 from typing import Any, NamedTuple
 
-from dkv_harness.load.clients.fleet_rows import NO_WAIT
 from dkv_harness.load.clients.replies import NO_FILES, is_write
 from dkv_harness.load.counters.folding import Folded, settled_until_s
 from dkv_harness.load.counters.guarantees import Breach, is_breach
@@ -21,6 +20,7 @@ from dkv_harness.load.counters.resources import Quantity, Reading
 from dkv_harness.load.counters.timeline import Timeline, Usage
 from dkv_harness.load.counters.window import MESSAGES_MAX, PAUSE_S_MIN, Window
 from dkv_harness.results.event_result import EventWindow
+from dkv_harness.results.fleet_rows import NO_WAIT
 from dkv_harness.results.request_log import Alike, Request, RequestLog
 from dkv_harness.runtime.masking import masked
 
@@ -70,6 +70,8 @@ class Users(NamedTuple):
     """
     in_on_start: int = 0
     """How many users have been in their ``on_start`` for long."""
+    delays: Sequence[Wait] = ()
+    """What a fleet still expects in its NO_WAIT rows, such as an expiry. These count only in their own rows."""
 
 
 class Row(NamedTuple):
@@ -151,6 +153,9 @@ class Ledger:
         name, writes, has_term = self.row(method, name)
         due_s = now_s - (took_s or 0)
         part = self._part(due_s, now_s)
+        is_wait = (name, method) not in NO_WAIT
+        if not is_wait:  # Only its failure is logged, as if it had taken no time.
+            due_s = now_s
         if is_breach(method, name, code):
             self.breaches[Breach(name, code, round(due_s, 1))] += 1
         if code:
@@ -168,12 +173,12 @@ class Ledger:
                 window.answered[name, writes] += 1
         if self.keeps_seconds and took_s is not None and not code:
             self.timeline.by_name.succeeded(now_s, (name, method), took_s * 1e3)
-        if (name, method) == NO_WAIT and not code:
+        if not is_wait and not code:
             return
         if self.keeps_seconds:
             self.timeline.request(now_s, (took_s or 0) * 1e3, failed=bool(code))
         if self.keeps_requests:
-            self.log.note(due_s, took_s or 0, writes, code, held_s, (name, method))
+            self.log.note(due_s, (took_s or 0) if is_wait else 0, writes, code, held_s, (name, method))
 
     def note_message(self, method: str, name: str, code: str, message: Callable[[], str]) -> None:
         """Store a failure's message, unless one is already stored for the same request name and code.
@@ -349,11 +354,18 @@ class Ledger:
         self.slept_s = max(self.slept_s, taken.get("slept_s", 0))
         self.timeline.shares.add(taken["nodes"])
         self.abandoned += map(Wait._make, taken["abandoned"])
-        for process, (requests, silent, *rest) in taken["users"].items():
-            self.users[process] = Users([*map(Wait._make, requests)], [*map(Wait._make, silent)], *rest)
+        for process, fields in taken["users"].items():
+            users = Users(*fields)
+            self.users[process] = users._replace(
+                open=_waits(users.open), silent=_waits(users.silent), delays=_waits(users.delays)
+            )
         self.breaches.update({Breach(*breach): count for breach, count in taken["breaches"]})
         if self.keeps_requests:
             self.log.add(taken["requests"])
         if self.keeps_seconds:
             self.timeline.add(taken["seconds"])
             self.timeline.by_name.add(taken["by_name"])
+
+
+def _waits(encoded: Iterable[Iterable[Any]]) -> list[Wait]:
+    return [*map(Wait._make, encoded)]

@@ -14,9 +14,8 @@ from typing import NamedTuple
 
 from dkv.notation import TIMES_WITH_UNIT, UNIT_S, seconds_in
 from dkv.runtime.memory import parse_size
-from dkv_harness.load.clients import fleet_rows
 from dkv_harness.load.counters.latency import Latencies, spellings
-from dkv_harness.results import causes, wording
+from dkv_harness.results import causes, fleet_rows, wording
 from dkv_harness.results.event_result import COLUMNS, FAILED, REST, EventResult, Unit
 from dkv_harness.results.request_log import Route
 from dkv_harness.runtime.masking import masked
@@ -129,8 +128,8 @@ def check_names(terms: Iterable[Term], names: Sequence[str] = REQUESTS) -> None:
         name = (term.name or "").rpartition("kv:")[2].removeprefix(f"{fleet_rows.METHOD} ")
         if term.name and name not in names:
             raise ValueError(f"--dkv-require: {term.text!r} names no kind of request: there are {', '.join(names)}")
-        if name == fleet_rows.EXPIRY and term.measure == STALL:
-            raise ValueError(f"--dkv-require: {term.text!r}: nobody waits for an expiry; use {name}.max in its place")
+        if (name, fleet_rows.METHOD) in fleet_rows.NO_WAIT and term.measure == STALL:
+            raise ValueError(f"--dkv-require: {term.text!r}: {name} is no stall; use {name}.max in its place")
 
 
 def _flaw(term: Term) -> str:

@@ -306,6 +306,11 @@ class Timeline:
         """It is false for a system without leaders, and if the nodes' status may not be read."""
         return bool(self._leaders)
 
+    @property
+    def lacks_leader(self) -> bool:
+        """Whether the cluster has had a leader, and has none now."""
+        return self.has_seen_leader and not any(condition.state == LEADS for condition in self._open)
+
     def note_cluster(self, now_s: float, nodes: Sequence[str], headline: Headline | None) -> None:
         """Record the cluster's nodes and its status line. If ``nodes`` is empty, the known members stay members."""
         self.headline = headline

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from dkv_harness.load.clients.fleet_rows import METHOD, REGISTRATION
 from dkv_harness.load.counters.ledger import Users
+from dkv_harness.results.fleet_rows import METHOD, REGISTRATION
 
 BEHIND_S_MAX = 0.25
 """A change that is outstanding for longer is taken for a part of the start's backlog."""

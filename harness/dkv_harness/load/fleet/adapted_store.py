@@ -60,9 +60,17 @@ class AdaptedStore(Store):
         except Failed:  # The system may just be slow.
             _call(self._writes, lambda connection: connection.write_all(values))
 
-    def write_expiring(self, key: str, value: str, ttl_s: float) -> None:
-        lease = _call(self._writes, lambda connection: connection.grant_lease(math.ceil(ttl_s)), mutates=False)
-        _call(self._writes, lambda connection: connection.write_all({key: value}, lease))
+    def write_expiring(self, key: str, value: str, ttl_s: float) -> float:
+        lease = _Lease(self._writes, math.ceil(ttl_s))
+        lease.grant()
+        _call(self._writes, lambda connection: connection.write_all({key: value}, lease.handle))
+        return lease.ttl_s
+
+    def lock_and_die(self, name: str, ttl_s: float) -> float:
+        lease = _Lease(self._writes, math.ceil(ttl_s))
+        lease.grant()
+        lease.lock(self._writes, name)
+        return lease.ttl_s
 
     def follow(self, prefix: str, on_open: Callable[[], None], on_change: OnChange) -> None:
         with self._client(self._timeout_s) as client:
@@ -153,7 +161,9 @@ class _Lease:
 
     def __init__(self, client: AdaptedClient, ttl_s: int) -> None:
         self._client = client
-        self._ttl_s = ttl_s
+        self._asked_s = ttl_s
+        self.ttl_s: float = ttl_s
+        """The TTL that the system has granted, which may be longer than was asked for."""
         self._valid_until_s = 0.0
         self.handle: Any = None
 
@@ -161,9 +171,13 @@ class _Lease:
         return CLOCK.now_s() < self._valid_until_s
 
     def grant(self) -> None:
+        async def granted(connection: Connection) -> tuple[Any, float]:
+            handle = await connection.grant_lease(self._asked_s)
+            return handle, connection.granted_ttl_s(handle, self._asked_s)
+
         sent_s = CLOCK.now_s()
-        self.handle = _call(self._client, lambda connection: connection.grant_lease(self._ttl_s), mutates=False)
-        self._valid_until_s = sent_s + self._ttl_s
+        self.handle, self.ttl_s = _call(self._client, granted, mutates=False)
+        self._valid_until_s = sent_s + self.ttl_s
 
     def lock(self, waiter: AdaptedClient, name: str) -> None:
         _call(waiter, lambda connection: connection.lock_with_lease(name, self.handle))
@@ -171,13 +185,13 @@ class _Lease:
     def keep(self) -> None:
         """Renew the lease after each third of its TTL. Return when the system says that it has expired."""
         while True:
-            sleep(max(RETRY_S, self._valid_until_s - self._ttl_s * 2 / 3 - CLOCK.now_s()))
+            sleep(max(RETRY_S, self._valid_until_s - self.ttl_s * 2 / 3 - CLOCK.now_s()))
             sent_s = CLOCK.now_s()
             with suppress(Failed):
                 if not _call(self._client, lambda connection: connection.renew_lease(self.handle), mutates=False):
                     self._valid_until_s = 0.0
                     return
-                self._valid_until_s = sent_s + self._ttl_s
+                self._valid_until_s = sent_s + self.ttl_s
 
     def revoke(self) -> None:
         """End the lease. If no node answers, it expires by itself."""

@@ -11,11 +11,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import NamedTuple
 
-from dkv_harness.load.clients.fleet_rows import EXPIRY, LOCK, REGISTRATION
 from dkv_harness.load.counters.guarantees import (
     EXPIRED_EARLY,
+    EXPIRED_LATE,
     LATE,
     LOCK_LOST,
     MISSED,
@@ -24,6 +25,7 @@ from dkv_harness.load.counters.guarantees import (
     TWO_LEADERS,
 )
 from dkv_harness.load.fleet.shape import Series
+from dkv_harness.results.fleet_rows import DISCOVERY, EXPIRY, LOCK, REGISTRATION
 
 CLOCK_ERROR_S = 0.25
 """A tolerance for the clock difference between a watching instance and the writer, which may be on another machine.
@@ -37,6 +39,10 @@ DEAD_KEYS_MAX = 1_000
 
 Without a limit, a store that never expires keys would make the test run out of memory.
 """
+FAILOVER_S = 1.0
+"""How much each change of leader may add to a TTL. dkv promises at most this, and etcd adds its election timeout."""
+CHECK_GAP_S_MAX = 1.0
+"""The most time that one check charges a store. After a longer gap, Locust itself was paused and saw nothing."""
 
 
 class Report(NamedTuple):
@@ -192,38 +198,158 @@ class Leadership:
         self.waiting_since_s = min(self.waiting_since_s, now_s) if is_vacant else math.inf
 
 
+@dataclass(slots=True)
+class _Expiring:
+    sent_s: float
+    ttl_s: float
+    is_awaited: bool = False
+    """Whether it was certainly written, so that its removal must be seen."""
+    served_s: float = 0.0
+    """The part of its age that the store must count towards its TTL."""
+    is_overdue: bool = False
+
+
 class Expiries:
-    """Checks that the keys of dead instances expire on time. Each key is written once, with the TTL ``ttl_s``."""
+    """Checks that the keys or locks of dead instances expire on time. Each is written once.
 
-    def __init__(self, ttl_s: float) -> None:
-        self._ttl_s = ttl_s
-        self._sent_s: dict[str, float] = {}
-        self._awaited: set[str] = set()
-        """Those of ``_sent_s`` that were certainly written, and whose removal the watch must deliver."""
+    One fails when it is ``overdue_s`` later than its store allows. A store need not count the time in which it does
+    not serve. With ``restarts_ttls``, it may also begin each TTL again when its leader changes, as etcd does.
+    """
 
-    def sent(self, key: str, now_s: float) -> None:
+    def __init__(
+        self, overdue_s: float, *, restarts_ttls: bool = False, name: str = EXPIRY, early_code: str = EXPIRED_EARLY
+    ) -> None:
+        self.name = name
+        self._overdue_s = overdue_s
+        self._restarts_ttls = restarts_ttls
+        self._early_code = early_code
+        self._keys: dict[str, _Expiring] = {}
+        self._checked_s = math.inf
+        self._elections = 0
+        self.has_expired = False
+        """Whether any key was seen to expire."""
+
+    def sent(self, key: str, ttl_s: float, now_s: float) -> None:
         """Record the time just before the write of ``key`` is sent. The key's TTL cannot start earlier than that."""
-        self._sent_s[key] = now_s
-        if len(self._sent_s) > DEAD_KEYS_MAX:
-            oldest = next(iter(self._sent_s))
-            del self._sent_s[oldest]
-            self._awaited.discard(oldest)
+        self._keys[key] = _Expiring(now_s, ttl_s)
+        if len(self._keys) > DEAD_KEYS_MAX:
+            del self._keys[next(iter(self._keys))]
 
-    def acknowledged(self, key: str) -> None:
-        if key in self._sent_s:
-            self._awaited.add(key)
+    def acknowledged(self, key: str, granted_s: float) -> None:
+        """Record that ``key`` was written with the TTL ``granted_s``, which a store may have rounded up."""
+        if expiring := self._keys.get(key):
+            expiring.ttl_s = granted_s
+            expiring.is_awaited = True
 
     def interrupted(self) -> None:
-        """Note that the watch has announced a gap, in which any key may have been removed."""
-        self._awaited.clear()
+        """Note that the watch has had a gap, in which any key may have been removed."""
+        for expiring in self._keys.values():
+            expiring.is_awaited = False
 
-    def outlived_s(self, now_s: float) -> list[float]:
-        """Return for each key that is still there how long ago its TTL ended, which is negative if it has not."""
-        return [now_s - self._sent_s[key] - self._ttl_s for key in self._awaited]
+    def overdue(self, now_s: float, *, is_serving: bool, elections: int) -> list[Report]:
+        """Return a failure for each key that has just become overdue. Call it several times per second.
+
+        ``elections`` is a count that grows whenever the store's leader changes.
+        """
+        served_s = max(0.0, min(now_s - self._checked_s, CHECK_GAP_S_MAX)) if is_serving else 0.0
+        has_new_leader = elections != self._elections
+        self._checked_s = now_s
+        self._elections = elections
+        reports = []
+        for expiring in self._awaited():
+            expiring.served_s += served_s
+            if has_new_leader:
+                expiring.served_s = (0 if self._restarts_ttls else expiring.served_s) - FAILOVER_S
+            if expiring.served_s > expiring.ttl_s + self._overdue_s and not expiring.is_overdue:
+                expiring.is_overdue = True
+                reports.append(Report(self.name, now_s - expiring.sent_s - expiring.ttl_s, EXPIRED_LATE))
+        return reports
+
+    def due_s(self) -> list[float]:
+        """Return when the TTL ends, or has ended, for each key that is still there."""
+        return [expiring.sent_s + expiring.ttl_s for expiring in self._awaited()]
 
     def removed(self, key: str, now_s: float) -> list[Report]:
-        if key not in self._sent_s:
+        expiring = self._keys.pop(key, None)
+        if expiring is None:
             return []
-        self._awaited.discard(key)
-        outlived_s = now_s - self._sent_s.pop(key) - self._ttl_s
-        return [Report(EXPIRY, max(0.0, outlived_s), EXPIRED_EARLY if outlived_s < -EARLY_S else "")]
+        self.has_expired = True
+        outlived_s = now_s - expiring.sent_s - expiring.ttl_s
+        return [Report(self.name, max(0.0, outlived_s), self._early_code if outlived_s < -EARLY_S else "")]
+
+    def _awaited(self) -> list[_Expiring]:
+        return [expiring for expiring in self._keys.values() if expiring.is_awaited]
+
+
+@dataclass(slots=True)
+class _Newcomer:
+    due_s: float
+    unaware: set[object]
+    """The instances that have yet to see it."""
+    seen_s: float | None = None
+    """When an instance last saw it."""
+    is_overdue: bool = False
+
+
+class Discoveries:
+    """Times each new registration from when it was due until every instance of this process has seen it.
+
+    The registrations are numbered, and one is due every ``period_s``. The first one that is seen shows that schedule,
+    so a later one is missed even if no instance sees it. Only instances whose watch was open before it must see it.
+    """
+
+    def __init__(self, period_s: float, overdue_s: float) -> None:
+        self._period_s = period_s
+        self._overdue_s = overdue_s
+        self._opened_s: dict[object, float] = {}
+        self._newcomers: dict[int, _Newcomer] = {}
+        self._next_number = 0
+        self._next_due_s = math.inf
+
+    def opened(self, instance: object, now_s: float) -> None:
+        """Note that an instance's watch has opened. If it had an earlier one, the instance knows of the gap."""
+        self.left(instance)
+        self._opened_s[instance] = now_s
+
+    def left(self, instance: object) -> None:
+        self._opened_s.pop(instance, None)
+        for newcomer in self._newcomers.values():
+            newcomer.unaware.discard(instance)
+
+    def heard(self, instance: object, number: int, due_s: float, now_s: float) -> None:
+        if self._next_due_s == math.inf:
+            self._next_number = number
+            self._next_due_s = due_s
+        while self._next_number <= number:
+            self._expect_next()
+        if (newcomer := self._newcomers.get(number)) and instance in newcomer.unaware:
+            newcomer.unaware.remove(instance)
+            newcomer.seen_s = now_s
+
+    def check(self, now_s: float) -> list[Report]:
+        """Return a report for each registration that all instances have now seen, or that has become overdue."""
+        while self._next_due_s <= now_s:
+            self._expect_next()
+        reports = []
+        for number, newcomer in [*self._newcomers.items()]:
+            if not newcomer.unaware:
+                del self._newcomers[number]
+                if newcomer.seen_s is not None:
+                    reports.append(Report(DISCOVERY, newcomer.seen_s - newcomer.due_s))
+            elif now_s - newcomer.due_s > self._overdue_s and not newcomer.is_overdue:
+                newcomer.is_overdue = True
+                reports.append(Report(DISCOVERY, now_s - newcomer.due_s, LATE))
+        return reports
+
+    def due_s(self) -> list[float]:
+        """Return when each registration was due that some instance has not seen yet."""
+        return [newcomer.due_s for newcomer in self._newcomers.values() if newcomer.unaware]
+
+    def _expect_next(self) -> None:
+        due_s = self._next_due_s
+        watching = {each for each, opened_s in self._opened_s.items() if opened_s + CLOCK_ERROR_S <= due_s}
+        self._newcomers[self._next_number] = _Newcomer(due_s, watching)
+        if len(self._newcomers) > DEAD_KEYS_MAX:
+            del self._newcomers[next(iter(self._newcomers))]
+        self._next_number += 1
+        self._next_due_s += self._period_s

@@ -15,17 +15,18 @@ from gevent import sleep
 from gevent.pool import Group
 
 from dkv.client import Client
-from dkv_harness.load.clients.fleet_rows import LOCK, METHOD
 from dkv_harness.load.cluster.foreign import Foreign
 from dkv_harness.load.cluster.under_load import UnderLoad
 from dkv_harness.load.counters.ledger import Wait
+from dkv_harness.load.counters.timeline import Timeline
 from dkv_harness.load.fleet.adapted_store import AdaptedStore
-from dkv_harness.load.fleet.detectors import Leadership, Report
+from dkv_harness.load.fleet.detectors import Discoveries, Leadership, Report
 from dkv_harness.load.fleet.instance import Instance
 from dkv_harness.load.fleet.shape import Shape, shape_of
 from dkv_harness.load.fleet.stores import DkvStore, Store
 from dkv_harness.load.fleet.writer import Writer
 from dkv_harness.load.options.flags import Plan
+from dkv_harness.results.fleet_rows import DISCOVERY, LOCK, METHOD
 from dkv_harness.runtime.shared_clock import CLOCK
 
 if TYPE_CHECKING:  # Importing Locust patches the standard library.
@@ -69,21 +70,33 @@ class Fleets:
         self._instances: defaultdict[Shape, list[Instance]] = defaultdict(list)
         self._leaderships: defaultdict[Shape, Leadership] = defaultdict(Leadership)
         self._last_waits: list[Wait] | None = None
-        self.outlived_s: list[float] = []
-        """After ``freeze_waits``: by how much each dead instance's key that was still there had outlived its TTL."""
+        self._discoveries: dict[Shape, Discoveries] = {}
+        self._last_delays: list[Wait] | None = None
+        self.untested: list[Shape] = []
+        """After ``freeze_waits``: the fleets in which no TTL has passed."""
 
-    def start_writer(self, user: Any, tasks: Group) -> None:
+    def start_writer(self, user: Any, tasks: Group, polled: Timeline) -> None:
         """Start the writer that changes the keys which the instances of the class ``user`` watch.
 
-        The writer connects directly to the nodes, because it is not part of the simulated application.
+        The writer connects directly to the nodes, because it is not part of the simulated application. ``polled``
+        tells it of the cluster's leader. An adapter does not say whether its system restarts TTLs, so each may.
         """
-        writer = Writer(self._shape_of(user), lambda: self._new_store(self._cluster.addresses), self._report)
+        writer = Writer(
+            self._shape_of(user),
+            lambda: self._new_store(self._cluster.addresses),
+            self._report,
+            restarts_ttls=isinstance(self._cluster, Foreign),
+        )
         self._writers.append(writer)
         writer.start(tasks)
+        tasks.spawn(_keep_checking_writer, writer, polled)
 
     def start_instance(self, user: Any) -> Instance:
         shape = self._shape_of(user)
-        instance = Instance(shape, self._new_store(self._cluster.links or self._cluster.addresses), self._report)
+        if shape.discovery_period_s:
+            self._discoveries.setdefault(shape, Discoveries(shape.discovery_period_s, shape.overdue_s))
+        store = self._new_store(self._cluster.links or self._cluster.addresses)
+        instance = Instance(shape, store, self._report, self._discoveries.get(shape))
         self._instances[shape].append(instance)
         self._choose_contenders(shape)
         return instance
@@ -106,6 +119,8 @@ class Fleets:
                 self._choose_contenders(shape)
                 for instance in [*instances]:
                     instance.check(self._until_s())
+            for discoveries in [*self._discoveries.values()]:
+                self._report(discoveries.check(self._until_s()))
 
     def waits(self) -> list[Wait]:
         """Return the changes and other results that are due but have not arrived, as open requests.
@@ -117,12 +132,20 @@ class Fleets:
         until_s = self._until_s()
         return [Wait(since_s, until_s - since_s, METHOD, name) for name, since_s in self._since() if since_s < until_s]
 
+    def delays(self) -> list[Wait]:
+        """Return the expiries, takeovers and discoveries that are due but have not come, with their delays so far."""
+        if self._last_delays is not None:
+            return self._last_delays
+        due = [each for writer in self._writers for each in writer.delays()]
+        due += [(DISCOVERY, due_s) for discoveries in self._discoveries.values() for due_s in discoveries.due_s()]
+        until_s = self._until_s()
+        return [Wait(due_s, until_s - due_s, METHOD, name) for name, due_s in due if due_s < until_s]
+
     def freeze_waits(self) -> None:
-        """Save the current result of ``waits``, which returns it from then on. Call it before Locust stops the
-        instances.
-        """
+        """Keep the current results of ``waits`` and ``delays``. Call it before Locust stops the instances."""
         self._last_waits = self.waits()
-        self.outlived_s = [each for writer in self._writers for each in writer.expiries.outlived_s(CLOCK.now_s())]
+        self._last_delays = self.delays()
+        self.untested = [writer.shape for writer in self._writers if not writer.has_passed_a_ttl(self._until_s())]
 
     def _since(self) -> Iterator[tuple[str, float]]:
         for writer in self._writers:
@@ -150,7 +173,9 @@ class Fleets:
         cluster = self._cluster
         if isinstance(cluster, Foreign):
             return AdaptedStore(cluster, self._timeout_s)
-        return DkvStore(Client(addresses, self._timeout_s, token=cluster.access.token, ca=cluster.access.tls))
+        return DkvStore(
+            Client(addresses, self._timeout_s, token=cluster.access.token, ca=cluster.access.tls), self._timeout_s
+        )
 
     def _report(self, reports: Iterable[Report]) -> None:
         for name, took_s, code in reports:
@@ -162,3 +187,9 @@ class Fleets:
                 exception=code or None,
                 context={},
             )
+
+
+def _keep_checking_writer(writer: Writer, polled: Timeline) -> None:
+    while True:
+        sleep(CHECK_S)
+        writer.check(has_leader=not polled.lacks_leader, elections=len(polled.elections))

@@ -12,12 +12,12 @@ from typing import Any
 from gevent import sleep
 from gevent.event import Event
 
-from dkv_harness.load.clients.fleet_rows import FLAG, LOCK, REGISTRATION
-from dkv_harness.load.fleet.detectors import Changes, Leadership, Presence, Report
+from dkv_harness.load.fleet.detectors import Changes, Discoveries, Leadership, Presence, Report
 from dkv_harness.load.fleet.shape import Shape, parse_value
 from dkv_harness.load.fleet.stores import Failed, Store
 from dkv_harness.load.fleet.writer import ADDRESS, Reporter
 from dkv_harness.load.patches.raised import OwnGreenlets
+from dkv_harness.results.fleet_rows import FLAG, LOCK, REGISTRATION
 from dkv_harness.runtime.shared_clock import CLOCK
 
 RETRY_S = 1.0
@@ -29,11 +29,13 @@ LEADER_POLL_S = 0.05
 class Instance:
     """One simulated service instance, which starts running as soon as it is created.
 
-    Each of its jobs is a greenlet, and all jobs share the client ``store``.
+    Each of its jobs is a greenlet, and all jobs share the client ``store``. The fleet's instances in one process share
+    ``discoveries``.
     """
 
-    def __init__(self, shape: Shape, store: Store, report: Reporter) -> None:
+    def __init__(self, shape: Shape, store: Store, report: Reporter, discoveries: Discoveries | None = None) -> None:
         self.store = store
+        self._discoveries = discoveries
         self._shape = shape
         self._report = report
         self._key = f"{shape.peers}{uuid.uuid4().hex[:12]}"
@@ -43,13 +45,17 @@ class Instance:
         self._jobs = OwnGreenlets()
         self._contending: Any = None
         self._jobs.spawn(self._repeat, FLAG, lambda: store.follow(shape.flags, self._expect_changes, self._on_flag))
-        self._jobs.spawn(self._repeat, REGISTRATION, lambda: store.follow(shape.peers, lambda: None, self._on_peer))
+        self._jobs.spawn(
+            self._repeat, REGISTRATION, lambda: store.follow(shape.peers, self._expect_peers, self._on_peer)
+        )
         self._jobs.spawn(self._repeat, REGISTRATION, self._stay_registered)
 
     def stop(self) -> None:
         """Close the watches, give up the lock, and remove the key."""
         self._report = lambda _: None  # The removal of its key is no loss now.
         self._jobs.kill()
+        if self._discoveries:
+            self._discoveries.left(self)
         self.store.close()
 
     def check(self, now_s: float) -> None:
@@ -94,9 +100,15 @@ class Instance:
             number, due_s = parse_value(value)
             self._report(self._changes_by_key[key].heard(key, revision, number, due_s, CLOCK.now_s()))
 
+    def _expect_peers(self) -> None:
+        if self._discoveries:
+            self._discoveries.opened(self, CLOCK.now_s())
+
     def _on_peer(self, key: str, value: str | None, revision: int) -> None:
         if value is None and key == self._key:
             self._report(self._presence.removed(revision, CLOCK.now_s()))
+        elif self._discoveries and value is not None and key.startswith(self._shape.new_peers):
+            self._discoveries.heard(self, *parse_value(value), CLOCK.now_s())
 
     def _stay_registered(self) -> None:
         with self.store.registered(self._key, ADDRESS, self._shape.ttl_s) as self._revision:

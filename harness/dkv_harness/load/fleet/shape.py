@@ -6,13 +6,15 @@ import math
 from dataclasses import dataclass, fields
 from typing import Any, NamedTuple
 
-from dkv_harness.load.clients.fleet_rows import DEPLOY, FLAG
+from dkv_harness.results.fleet_rows import DEPLOY, FLAG
 
 PREFIX = "load-fleet/"
 DEPLOY_KEYS_MAX = 1_000
 """The maximum for ``deploy_keys``, which is the maximum number of commands in one dkv batch."""
 _COUNTS = {"contenders": 1_000, "deploy_keys": DEPLOY_KEYS_MAX, "value_bytes": 1 << 20}
 """Maps each attribute that must be a non-negative integer to its maximum. All other attributes must be positive."""
+_OPT_IN = ("takeover_period_s", "discovery_period_s")
+"""The attributes that may be None, which turns their part of the load off."""
 
 
 class Series(NamedTuple):
@@ -39,6 +41,8 @@ class Shape:
     contenders: int
     death_period_s: float
     overdue_s: float
+    takeover_period_s: float | None = None
+    discovery_period_s: float | None = None
 
     @property
     def flags(self) -> str:
@@ -51,6 +55,15 @@ class Shape:
     @property
     def dead_peers(self) -> str:
         return f"{self.peers}dead-"
+
+    @property
+    def new_peers(self) -> str:
+        return f"{self.peers}new-"
+
+    @property
+    def abandoned_locks(self) -> str:
+        """The prefix of the locks whose holders die."""
+        return f"{self.root}takeover-"
 
     @property
     def lock(self) -> str:
@@ -69,7 +82,8 @@ class Shape:
     @property
     def description(self) -> str:
         """All settings as one string. ``dkv-harness compare`` uses it to check that two tests ran the same fleet."""
-        return ", ".join(f"{field.name} {getattr(self, field.name):.10g}" for field in fields(self)[1:])
+        settings = {field.name: getattr(self, field.name) for field in fields(self)[1:]}
+        return ", ".join(f"{name} {value:.10g}" for name, value in settings.items() if value is not None)
 
     def value_of(self, number: int, due_s: float) -> str:
         """Return the value to write for change ``number``, which is scheduled for ``due_s``.
@@ -94,6 +108,8 @@ def shape_of(user: Any, test: str, changes_per_s: float | None) -> Shape:
     if changes_per_s:
         settings["changes_per_s"] = changes_per_s
     for name, value in settings.items():
+        if value is None and name in _OPT_IN:
+            continue
         if name in _COUNTS:
             is_valid = isinstance(value, int) and 0 <= value <= _COUNTS[name]
             expected = f"a whole number from 0 to {_COUNTS[name]:,}"

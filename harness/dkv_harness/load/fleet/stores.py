@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, suppress
 
 from dkv.client import Client, DkvError, LockLost, Set
+from dkv.client.locking import locks
 from dkv_harness.load.clients.python_client import failure_code
 
 OnChange = Callable[[str, str | None, int], None]
@@ -32,8 +33,12 @@ class Store(ABC):
         """Set these keys atomically."""
 
     @abstractmethod
-    def write_expiring(self, key: str, value: str, ttl_s: float) -> None:
-        """Set a key that nobody renews."""
+    def write_expiring(self, key: str, value: str, ttl_s: float) -> float:
+        """Set a key that nobody renews, and return the TTL that the store has granted."""
+
+    @abstractmethod
+    def lock_and_die(self, name: str, ttl_s: float) -> float:
+        """Take a free lock, and neither renew nor release it. Return the TTL that the store has granted."""
 
     @abstractmethod
     def follow(self, prefix: str, on_open: Callable[[], None], on_change: OnChange) -> None:
@@ -61,8 +66,9 @@ class Store(ABC):
 class DkvStore(Store):
     client: Client
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: Client, timeout_s: float) -> None:
         self.client = client
+        self._timeout_s = timeout_s
 
     def write(self, values: Mapping[str, str]) -> None:
         with _failing():
@@ -74,9 +80,17 @@ class DkvStore(Store):
                 if isinstance(answer, DkvError):
                     raise answer
 
-    def write_expiring(self, key: str, value: str, ttl_s: float) -> None:
+    def write_expiring(self, key: str, value: str, ttl_s: float) -> float:
         with _failing():
             self.client.set(key, value, ttl=ttl_s)
+        return ttl_s
+
+    def lock_and_die(self, name: str, ttl_s: float) -> float:
+        """The client's ``Lock`` always renews, so this sends only the request with which it acquires."""
+        request = locks.ask(name, locks.random_id(), ttl_s, 0, "dead instance", locks.random_id())
+        with _failing():
+            self.client._ask(request, self._timeout_s)
+        return ttl_s
 
     def follow(self, prefix: str, on_open: Callable[[], None], on_change: OnChange) -> None:
         with _failing(), self.client.watch(prefix) as events:

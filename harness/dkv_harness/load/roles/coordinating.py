@@ -18,11 +18,12 @@ from gevent.lock import RLock
 from dkv.notation import counted
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment import event_list
-from dkv_harness.load.clients import fleet_rows, missing_credentials
+from dkv_harness.load.clients import missing_credentials
 from dkv_harness.load.cluster import polling, usage
 from dkv_harness.load.cluster.preload import Preload
 from dkv_harness.load.counters.ledger import Users
 from dkv_harness.load.counters.requirement import REQUESTS, check_names, missed_so_far, verdict_lines
+from dkv_harness.load.counters.timeline import Timeline
 from dkv_harness.load.counters.window import BY_LOCUST, Window
 from dkv_harness.load.events.course import Course
 from dkv_harness.load.events.event_run import EventRun
@@ -49,6 +50,7 @@ from dkv_harness.load.verdict import blind_spots, differences, screen
 from dkv_harness.load.verdict.judging import Happened, fault_warnings, judge
 from dkv_harness.load.verdict.screen import Rank
 from dkv_harness.load.verdict.verdict import Cause, Reason, Verdict
+from dkv_harness.results import fleet_rows
 from dkv_harness.results.causes import Fault
 from dkv_harness.results.record import Affects, Caveat
 from dkv_harness.runtime.masking import masked
@@ -312,8 +314,12 @@ class CoordinatingRun(Run):
     def _start_writers(self) -> None:
         if self.fleets is None:
             return
+        polled = self.timeline
+        if not self.ledger.keeps_seconds:  # The test records no polls, but the writers must know of the leader.
+            polled = Timeline()
+            self.tasks.spawn(polling.conditions, self.cluster, polled, self._users, self.tasks)
         for user in self._fleet_classes:
-            self.fleets.start_writer(user, self.tasks)
+            self.fleets.start_writer(user, self.tasks, polled)
         if self.ledger.keeps_requests:
             self.tasks.spawn(polling.watchers, self.cluster, self.timeline)
 
@@ -523,7 +529,8 @@ class CoordinatingRun(Run):
         if self.plan.has_fleet and self.foreign and self.foreign.adapter.fleet_warning:
             yield Caveat(self.foreign.adapter.fleet_warning)
         if self.fleets:
-            yield from blind_spots.of_expiries(self.fleets.outlived_s)
+            yield from blind_spots.of_delays(self.fleets.delays())
+            yield from blind_spots.of_ttls(shape.ttl_s for shape in self.fleets.untested)
 
     def _judge(self) -> None:
         """Give the verdict and write the files, once for each test."""
@@ -714,7 +721,7 @@ class MasterRun(CoordinatingRun):
     def collect(self) -> None:
         super().collect()
         if self.fleets:  # The writers are no users, so they do not count as users that still run.
-            self.ledger.users[WRITERS] = Users(self.fleets.waits(), stopped_s=0.0)
+            self.ledger.users[WRITERS] = Users(self.fleets.waits(), stopped_s=0.0, delays=self.fleets.delays())
         self._workers.collect()
 
     def _note_open_requests(self) -> None:

@@ -17,7 +17,7 @@ from gevent import getcurrent
 
 from dkv.client.kernel.nodes import Nodes
 from dkv_harness.errors import HarnessError
-from dkv_harness.load.clients import fleet_rows, missing_credentials, replies
+from dkv_harness.load.clients import missing_credentials, replies
 from dkv_harness.load.clients.redirects import Redirects
 from dkv_harness.load.clients.targets import Access, NoCluster
 from dkv_harness.load.cluster.dkv_cluster import DkvCluster
@@ -34,6 +34,7 @@ from dkv_harness.load.fleet.fleets import Fleets, Orders
 from dkv_harness.load.options import flags, secret_values
 from dkv_harness.load.patches import listeners, runners
 from dkv_harness.load.patches.raised import DEFECT, RAISED, OwnGreenlets
+from dkv_harness.results import fleet_rows
 from dkv_harness.runtime import masking
 from dkv_harness.runtime.shared_clock import CLOCK, asleep_s
 from dkv_harness.systems import registry

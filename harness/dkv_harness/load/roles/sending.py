@@ -178,6 +178,7 @@ class SendingRun(Run):
         if self.pacer:
             users = users._replace(starting=self.pacer.starting, paced=self.pacer.paced_classes)
         of_fleets = self.fleets.waits() if self.fleets else []
+        users = users._replace(delays=self.fleets.delays() if self.fleets else ())
         self.ledger.users[self._process] = users._replace(open=[*map(wait_of, CALLS.open.values()), *of_fleets])
 
     def _stop(self) -> None:

@@ -46,8 +46,13 @@ class InstanceUser(User):
     overdue_s: float = 15
     """The timeout for a change to reach an instance. A change that takes longer counts as failed.
 
-    The default allows time for an election, and for a watch to move to another node.
+    The default allows time for an election, and for a watch to move to another node. The key or lock of a dead
+    instance fails when it is this much later than its store allows.
     """
+    takeover_period_s: float | None = None
+    """How often the holder of a second lock dies, so that the next one has to take over. None leaves that out."""
+    discovery_period_s: float | None = None
+    """How often a new instance registers, which all others have to discover. None leaves that out."""
 
     client: Client | None = None
     """The instance's own client, from ``on_start`` on. It is None if the system under test is not dkv."""

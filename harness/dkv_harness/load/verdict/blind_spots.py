@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from dkv.notation import counted
-from dkv_harness.load.counters.ledger import Ledger
+from dkv_harness.load.counters.ledger import Ledger, Wait
 from dkv_harness.results.event_result import EventWindow
+from dkv_harness.results.fleet_rows import EXPIRY, TAKEOVER
 from dkv_harness.results.record import Affects, Caveat
 from dkv_harness.runtime.node_names import listed
 
@@ -57,13 +58,22 @@ def of_instances(instances: int, processes: int, *, has_tls: bool = False) -> It
         )
 
 
-def of_expiries(outlived_s: Sequence[float]) -> Iterator[Caveat]:
-    """Warn of dead instances' keys that had not expired at the end. Otherwise the slowest expiries would go unseen."""
-    late_s = [each for each in outlived_s if each >= OUTLIVED_S_MIN]
-    if late_s:
+def of_delays(delays: Sequence[Wait]) -> Iterator[Caveat]:
+    """Warn of the keys and locks of dead instances that had not expired at the end. They may stay for much longer."""
+    for name, what in ((EXPIRY, "key"), (TAKEOVER, "lock")):
+        if late_s := [delay.age_s for delay in delays if delay.name == name and delay.age_s >= OUTLIVED_S_MIN]:
+            yield Caveat(
+                f"{counted(len(late_s), what)} had not expired at the test's end, up to {max(late_s):.1f} s after the "
+                f"TTL; the row {name} has only that delay so far, and a longer test shows the rest"
+            )
+
+
+def of_ttls(untested_s: Iterable[float]) -> Iterator[Caveat]:
+    """Warn if a test ended before a fleet's TTL had passed once. ``untested_s`` has the TTLs of those fleets."""
+    if ttl_s := max(untested_s, default=0):
         yield Caveat(
-            f"the row expiry lacks {counted(len(late_s), 'key')} that had not expired at the test's end, up to "
-            f"{max(late_s):.1f} s after the TTL; a longer test (-t) shows when they expire"
+            f"the test proved nothing about TTLs, because it ended before one TTL of {ttl_s:g} s had passed; run for "
+            "longer, or lower ttl_s"
         )
 
 

@@ -8,10 +8,10 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 
 from dkv.notation import counted
-from dkv_harness.load.clients import fleet_rows
 from dkv_harness.load.counters.guarantees import LOSSES, VIOLATIONS, Breach
 from dkv_harness.load.counters.requirement import EACH_EVENT, FAILURES, Term, counts_failures
 from dkv_harness.load.verdict.verdict import Cause, Reason
+from dkv_harness.results import fleet_rows
 from dkv_harness.results.event_result import EventWindow
 
 

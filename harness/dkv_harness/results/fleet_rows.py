@@ -10,12 +10,14 @@ WRITE = "write"
 REGISTRATION = "registration"
 LOCK = "lock"
 EXPIRY = "expiry"
-NAMES = (FLAG, DEPLOY, WRITE, REGISTRATION, LOCK, EXPIRY)
+TAKEOVER = "takeover"
+DISCOVERY = "discovery"
+NAMES = (FLAG, DEPLOY, WRITE, REGISTRATION, LOCK, EXPIRY, TAKEOVER, DISCOVERY)
 WRITES = (WRITE, REGISTRATION, LOCK)
 OF_LOSSES = (REGISTRATION, LOCK)
 """The rows that report nothing after the fleet's start, unless something is lost."""
-NO_WAIT = (EXPIRY, METHOD)
-"""The (name, method) of the row in Locust's statistics that measures how late keys expire.
+NO_WAIT = frozenset((name, METHOD) for name in (EXPIRY, TAKEOVER, DISCOVERY))
+"""The (name, method) of the rows in Locust's statistics that measure a delay for which no request waits.
 
-No client waits for an expiry. So these times count neither as a stall nor towards the overall request latency.
+These times count neither as a stall nor towards the overall request latency.
 """
