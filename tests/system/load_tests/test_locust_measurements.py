@@ -1,5 +1,6 @@
 """A load test measures what was asked for: with many keys, for long, under old faults, and while the clock steps."""
 
+import re
 import shlex
 import sys
 
@@ -135,3 +136,15 @@ def test_a_wall_clock_jump_does_not_change_the_results(testbed, tmp_path, step_s
     times_s = {row.cost.command: row.cost.window.at_s for row in kept.events}
     assert times_s["pause all"] < times_s["resume all, by hand"] < 60
     assert "slept" not in out
+
+
+def test_measure_takes_one_median_from_each_round_of_repeated_events(tmp_path):
+    options = ("--vary", "nodes=1", "--rate", "50", "--no-limit", "--rounds", "1", "--out", "curve")
+    words = ("--dkv-events=pause all; resume all", "--dkv-repeat=3", "--dkv-event-time=0.5", "--dkv-keys=100")
+    code, out = run(tmp_path, sys.executable, "-m", "dkv_harness", "measure", *options, "--", *words, "--processes=0")
+    assert code == 0, out
+    kept = recording.read(tmp_path / "curve/nodes-1/round-1")
+    pause, _ = kept.results[0].events
+    assert pause.stall_ms == sorted(each.stall_ms for each in pause.repetitions)[1] > 400
+    assert re.search(r"^ *nodes .* elections$", out, re.M), out
+    assert (tmp_path / "curve/nodes-1/round-1/plots/stalls.svg").exists()
