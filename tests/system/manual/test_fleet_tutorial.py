@@ -13,7 +13,8 @@ pytestmark = [pytest.mark.real_starts, pytest.mark.slow]
 def smaller(step):
     """Leave out the figures of the tables, whose form depends on their values, and the row that needs a whole TTL."""
     lines = [re.sub(r"(?<=\S)  +\d.*", "", line) for line in step.shown.splitlines() if not line.startswith("expiry")]
-    command = re.sub(r"-u \d+", "-u 6", step.command).replace("<5s", "<60s")  # The machine may be busy.
+    command = re.sub(r"-u \d+", "-u 6", step.command)
+    command = re.sub(r"<\ds", "<60s", command)  # The machine may be busy.
     return Step(command, "\n".join(lines))
 
 
