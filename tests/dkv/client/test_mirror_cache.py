@@ -41,6 +41,24 @@ def test_a_lagging_worker_does_not_overwrite_newer_keys(path, revision, kept):
     assert cache.load(str(path), "flags/") == saved(kept)
 
 
+@pytest.mark.parametrize(
+    ("revisions", "at", "improves"),
+    [
+        ({1: 5, 2: 5}, 2.0, False),
+        ({1: 5, 2: 5}, 60.0, True),
+        ({1: 5, 2: 6}, 2.0, True),
+        ({1: 9, 2: 4}, 60.0, False),
+        ({2: 6}, 2.0, True),
+        ({2: 4}, 2.0, False),
+    ],
+)
+def test_a_state_is_saved_only_if_it_is_newer_or_later_confirmed_and_behind_in_no_group(revisions, at, improves):
+    def state(revisions, at):
+        return Saved("", "c1", encode_cursor(Cursor(7, tuple(Position(*each) for each in revisions.items()))), at, {})
+
+    assert state(revisions, at).improves_on(state({1: 5, 2: 5}, 1.0)) == improves
+
+
 @pytest.mark.parametrize("other", [saved(1, cluster="c2"), saved(1, prefix="f")], ids=["cluster", "prefix"])
 def test_the_keys_of_another_cluster_or_prefix_are_replaced_but_kept_beside(path, other):
     cache.store(str(path), saved())

@@ -193,3 +193,20 @@ def test_each_feature_works_or_reports_an_error_after_a_revoked_token(life):
         admin.revoke_token("service")
     life.add_flag()
     life.check(TABLE["revoked"])
+
+
+def test_a_cached_mirror_waits_at_an_empty_cluster_and_follows_the_restored_one_also_in_a_child(life):
+    life.token = ROOT_TOKEN
+    with life.admin() as admin, admin.mirror("flags/", cache=life.folder / "flags.cache"):
+        dkv("backup", life.folder / "backup", "-n", life.address, "--token-file", life.folder / "root.token")
+    life.stop_node(loses_data=True)
+    life.start_node()
+    life.begin()
+    life.wait_for("cached mirror", lambda shown: shown == ["ClusterReplaced", "flags/0"])
+    life.stop_node(loses_data=True)
+    dkv("restore", life.folder / "backup", "--data-dir", life.folder / "n1", "--id", "n1")
+    life.start_node()
+    life.wait_for("cached mirror", lambda shown: shown == [None, "flags/0"])
+    (life.folder / "fork").touch()
+    life.add_flag()
+    eventually(lambda: life.shown("threads", "child").get("cached mirror"), [None, *life.flags])
