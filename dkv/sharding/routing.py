@@ -57,10 +57,10 @@ class GroupRequest(Request, frozen=True):
         """The timeout of one attempt, if the request may be repeated."""
         return ATTEMPT_S
 
-    @property
-    def is_bulk(self) -> bool:
-        """Whether the answer may be large. If so, the sender waits beyond ``attempt_s`` while the answer is still
-        arriving.
+    def is_bulk(self, *, is_to_leader: bool) -> bool:
+        """Whether the sender waits beyond ``attempt_s`` while the answer, which may be large, is still arriving.
+
+        A frozen node looks like a slow link. But the wait for a leader ends when that is replaced.
         """
         return False
 
@@ -234,11 +234,12 @@ class Routing:
                 node = hosts[attempt % len(hosts)]
             try:
                 until = min(deadline, self.clock.now() + request.attempt_s) if repeats else deadline
-                if request.is_bulk:
+                is_to_leader = node != self.me and node == self.leader(group)
+                if request.is_bulk(is_to_leader=is_to_leader):
                     asked = self.rpc.ask_for_bulk(node, request, answer, request.attempt_s, deadline)
                 else:
                     asked = self.rpc.ask(node, request, answer, until)
-                if node != self.me and node == self.leader(group) and (repeats or request.may_be_abandoned):
+                if is_to_leader and (repeats or request.may_be_abandoned):
                     return await self._leader_changes.while_leading(group, name_in(node), asked)
                 return await asked
             except (NotLeader, NoLeader, ShuttingDown, LeadershipLost, Timeout) as error:

@@ -48,9 +48,8 @@ class ReadPage(GroupRequest, frozen=True):
     freshness: Freshness
     holds: bool
 
-    @property
-    def is_bulk(self) -> bool:
-        return self.holds
+    def is_bulk(self, *, is_to_leader: bool) -> bool:
+        return self.holds or is_to_leader
 
     @property
     def level_across_groups(self) -> Level:
