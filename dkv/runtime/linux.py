@@ -121,6 +121,21 @@ def transferred_bytes(sock: Any) -> int:
     return 0
 
 
+_TCP_ENDED: Final = (b"\x07", b"\x08")
+"""``TCP_CLOSE`` and ``TCP_CLOSE_WAIT`` as ``tcpi_state``, the first byte of ``struct tcp_info``."""
+
+
+def has_hung_up(sock: Any) -> bool:
+    """Whether the other side has closed or reset a TCP connection, even if the data before that are still unread.
+
+    The result is False if the system does not report it.
+    """
+    if hasattr(socket, "TCP_INFO"):
+        with suppress(OSError):
+            return sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1) in _TCP_ENDED
+    return False
+
+
 def give_up_after(sock: Any, unacknowledged_ms: int) -> None:
     """Have the kernel close the connection when sent data stay unacknowledged for ``unacknowledged_ms``.
 

@@ -143,6 +143,33 @@ async def test_a_connection_with_an_incomplete_tls_handshake_is_closed_after_the
         writer.close()
 
 
+@pytest.mark.skipif(not hasattr(socket, "TCP_INFO"), reason="needs Linux")
+@pytest.mark.parametrize("is_second_hello", [False, True])
+async def test_a_node_answers_no_hello_whose_client_has_hung_up(start_edge, pki, caplog, is_second_hello):
+    certificates, loop = pki.of("n1"), asyncio.get_running_loop()
+    if is_second_hello:  # No client offers a key for this curve at first, so the node asks for another hello.
+        certificates.contexts.serving.set_ecdh_curve("secp521r1")
+    incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client = pki.trusting().wrap_bio(incoming, outgoing, server_hostname="127.0.0.1")
+
+    def say_hello():
+        with pytest.raises(ssl.SSLWantReadError):
+            client.do_handshake()
+        sock.sendall(outgoing.read())
+
+    async with start_edge(certificates=certificates) as edge:
+        with socket.create_connection(("127.0.0.1", edge.port)) as sock:
+            sock.setblocking(False)
+            say_hello()
+            if is_second_hello:
+                incoming.write(retry := await loop.sock_recv(sock, 4096))
+                assert tls.RETRY_REQUEST in retry
+                say_hello()
+            sock.shutdown(socket.SHUT_WR)
+            assert await loop.sock_recv(sock, 4096) == b""
+    assert "hung up before its hello was answered" in caplog.text
+
+
 async def test_slow_handshakes_run_one_per_event_loop_pass_and_alternate_between_hosts(monkeypatch):
     monkeypatch.setattr(tls.time, "thread_time", lambda: float(len(done)))
     pacer, done = tls.Pacer(), []

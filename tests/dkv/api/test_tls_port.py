@@ -189,3 +189,19 @@ async def test_decrypted_data_is_delivered_as_soon_as_the_maximum_number_of_conn
     assert sum(visitor.answers() == b"hello" for visitor in visitors) == tls.READERS_MAX
     await passes()
     assert {visitor.answers() for visitor in visitors[tls.READERS_MAX :]} == {b"hello"}
+
+
+@pytest.mark.plain
+async def test_an_answered_handshake_is_finished_before_further_hellos_are_answered(visit, monkeypatch):
+    monkeypatch.setattr(tls, "STEPS_PER_PASS", 1)
+    (answered,) = await visit(1)
+    newcomers = [Visitor(answered.layer._tls.context, answered.tls.context, answered.layer._pacer) for _ in range(9)]
+    for visitor in newcomers:
+        with suppress(ssl.SSLWantReadError):
+            visitor.tls.do_handshake()
+        visitor.pass_on()
+    answered.send(b"first")
+    await passes()
+    assert answered.answers() == b"first"
+    with pytest.raises(ssl.SSLWantReadError):
+        newcomers[-1].tls.do_handshake()
