@@ -1,6 +1,7 @@
 """The manual's load balancers in front of real nodes: stops, health checks, TLS, and the client's address."""
 
 import signal
+import time
 from contextlib import closing
 from http.client import HTTPConnection
 from urllib.parse import urlsplit
@@ -8,6 +9,7 @@ from urllib.request import Request, urlopen
 
 import pytest
 
+from dkv.client import Client
 from tests.pki import Pki
 from tests.system import nginx
 from tests.system.haproxy import PROGRAM, haproxy
@@ -82,3 +84,19 @@ def test_a_refused_request_is_logged_with_the_client_address_sent_by_a_trusted_l
             connection.request("GET", "/v1/kv/k", headers={"X-Forwarded-For": "192.0.2.1"})
             assert connection.getresponse().status == 401
     eventually(lambda: '"client":"127.0.0.1","forwarded_for":"127.0.0.77"' in node.output(), True)
+
+
+@pytest.mark.parametrize("proxy", [haproxy, plain_nginx])
+def test_a_load_balancer_does_not_hold_back_the_events_of_a_watch(start, tmp_path, proxy):
+    """The kernel holds back data that is sent with ``MSG_MORE`` for 200 ms, so one faster event shows that none is."""
+    node, delays_s = start("n1"), []
+    with proxy(tmp_path, [node.ready["rest"]] * 3) as url:
+        eventually(lambda: serving(url), {"n1"})
+        with Client(url, PATIENCE_S) as client, client.watch("flag") as events:
+            for _ in range(5):
+                time.sleep(0.25)
+                node.put("flag", "on")
+                written_at = time.monotonic()
+                next(events)
+                delays_s.append(time.monotonic() - written_at)
+    assert min(delays_s) < 0.1
