@@ -69,15 +69,16 @@ def test_a_slow_follower_is_avoided_and_gets_reads_again_after_it_recovers(seed,
     assert B in {trace.end.node for trace in cluster.run.traces[-30:]}
 
 
-@pytest.mark.parametrize("rate", [2, 600])
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize(("rate", "seeds"), [(2, 200), (600, 2)])
 @pytest.mark.parametrize("invites", [False, True])
 @pytest.mark.slow
-def test_a_frozen_leader_delays_calls_only_slightly_longer_than_electing_a_new_leader_takes(seed, rate, invites):
-    cluster = Cluster(seed)
-    cluster.invites = invites
-    events = (1.0, delay(cluster, math.inf, A)), (1.8, partial(cluster.elect, None)), (1.9, partial(cluster.elect, C))
-    assert max(under_load(cluster, *events, rate=rate)) < 0.9 + 0.25
+def test_a_frozen_leader_delays_calls_only_slightly_longer_than_electing_a_new_leader_takes(seeds, rate, invites):
+    for seed in range(seeds):
+        cluster = Cluster(seed)
+        cluster.invites = invites
+        elections = (1.8, partial(cluster.elect, None)), (1.9, partial(cluster.elect, C))
+        took_s = under_load(cluster, (1.0, delay(cluster, math.inf, A)), *elections, rate=rate)
+        assert max(took_s) < 0.9 + 0.25, f"seed {seed}"
 
 
 @pytest.mark.parametrize("code", ["NO_LEADER", "SHUTTING_DOWN", "NOT_READY", "LEADERSHIP_LOST"])
@@ -174,7 +175,7 @@ def test_a_waiting_lock_request_checks_the_leader_once_a_second_and_moves_to_a_n
     run.finish()
     assert [send.node for send in run.sent if send.is_long] == asked
     assert run.traces[0].took_s < took_s_max
-    assert len(run.sent) - len(asked) <= took_s_max + 1
+    assert [send.request.path for send in run.sent].count("/leader") <= took_s_max + 1
 
 
 @pytest.mark.parametrize("first_s", [0.6, 1.2, math.inf], ids=["first", "late", "never"])
