@@ -70,6 +70,11 @@ class Places:
     def are_all_taken(self) -> bool:
         return self.taken >= min(self.limit, self._descriptors - self.watching)
 
+    @property
+    def are_scarce(self) -> bool:
+        """Whether more than three quarters of the connections that the limit allows are open."""
+        return 4 * self.taken > 3 * min(self.limit, self._descriptors - self.watching)
+
     def take(self) -> bool:
         """Count a new connection, and return whether it is within the limit. The caller must call ``free`` later."""
         self.reserved += 1

@@ -16,7 +16,6 @@ from dkv.client.kernel.admission import Admission, Queue, Ticket
 from dkv.client.loop_pauses import LoopPauses
 from dkv.client.open_waits import Waits
 from dkv.client.transport.connection_aio import wake
-from dkv.client.transport.dialling_aio import Dialler
 from dkv.client.transport.pool_aio import Pool
 from dkv.client.transport.stream_aio import Stream
 
@@ -27,7 +26,7 @@ class LoopResources:
     They are closed automatically when the loop ends, by the async generator ``end``.
     """
 
-    def __init__(self, tls: ssl.SSLContext | None, clock: Callable[[], float]) -> None:
+    def __init__(self, tls: ssl.SSLContext | None, clock: Callable[[], float], is_direct: Callable[[], bool]) -> None:
         self._clock = clock
         self._arrivals: list[tuple[Ticket, asyncio.Future[None]]] = []
         """The calls that were queued by the client's concurrency limit during the current pass of the event loop."""
@@ -40,9 +39,9 @@ class LoopResources:
         self.pauses = LoopPauses()
         self._sockets: WeakSet[socket.socket] = WeakSet()
         self._streams: WeakSet[Stream] = WeakSet()
-        self.dialler = Dialler(tls, self._make_socket)
         self._is_ours = True
-        self.pool = Pool(tls, self._make_socket)
+        self.pool = Pool(tls, self._make_socket, is_direct)
+        self.dialler = self.pool.dialler
         self.admission = Admission()
         self.waits = Waits()
         self.probes: set[asyncio.Task[None]] = set()

@@ -18,7 +18,6 @@ from dkv.client.access import Access
 from dkv.client.history import History, Recording
 from dkv.client.kernel.admission import LARGE, LARGE_BYTES, Admission, Queue
 from dkv.client.kernel.core import Operation
-from dkv.client.kernel.latencies import Latencies
 from dkv.client.kernel.nodes import Nodes, parse_address, parse_addresses
 from dkv.client.kernel.probes import Probes
 from dkv.client.kernel.retry import Retry, limited
@@ -151,8 +150,11 @@ class Session:
         self._releases = {}
         self._releases_in_threads = {}
         self._rng = rng
-        self.nodes.latencies = Latencies()  # Forget the parent's open requests, which never end here.
+        self.nodes.reset_after_fork(rng)
         self.process = process_in(pid, self.process)
+
+    def is_direct(self) -> bool:
+        return self.nodes.is_direct
 
     def share_access(self, other: Session) -> None:
         """Link this session to ``other``, for a helper client that does background work for the client of ``other``.

@@ -23,8 +23,8 @@ from dkv.protocol import cluster_header
 PING_PATH: Final = "/?ping"
 """The path of a harmless request by which the client learns which cluster a new connection leads to.
 
-Nodes before 0.9 refuse the request, but their reply still names their cluster. ``/livez`` is not used, because it would
-move the connection to the node's slower HTTP handler.
+Nodes before 0.9 refuse the request, but their reply still names their cluster. ``/livez`` is not used, because a node
+before 0.18 would move the connection to its slower HTTP handler.
 """
 
 HEADER: Final = cluster_header.HEADER.lower()

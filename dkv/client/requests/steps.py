@@ -84,11 +84,12 @@ class Send(msgspec.Struct, frozen=True):
     """If given, send the request only on a connection whose node has named this cluster (``foreign_nodes``)."""
     wait_s: float = 0.0
     """How long the node may hold this request while it waits for a key or a lock."""
-    takes_kept_connection: bool = True
-    """Whether the request may reuse an idle connection.
+    is_probe: bool = False
+    """Whether the request only asks about the cluster (``probes.probe_of``). The pools keep its connection apart.
 
-    It is False for the client's background requests (*probes*), because they close their connection afterwards. Probes
-    are sent when a node is slow, which is when replacing a good connection to it would be slow too.
+    A probe never takes a connection that calls use. Probes are sent when a node is slow, and one that times out closes
+    its connection. And a node before 0.18 serves a connection more slowly for good once it has carried a probe. A call
+    may take over a probe's connection if the probe's reply offered pipelining, which such a node does not do.
     """
 
     def request_within(self, left_s: float) -> Request:

@@ -12,6 +12,7 @@ import pytest
 
 from dkv.api.admission.limits import Limits
 from dkv.api.handling import OnFollower
+from dkv.api.lane.heads import PROBE_PATHS
 from dkv.api.lane.protocol import BODY_BYTES_MAX
 from dkv.client import AsyncClient
 from dkv.errors import LeaderHint, NotLeader
@@ -324,3 +325,17 @@ async def test_a_client_that_pipelines_requests_without_reading_replies_stops_be
                 await asyncio.sleep(0.01)
         assert len(store.reads) < 4000
         writer.transport.abort()
+
+
+@pytest.mark.parametrize(("connections_max", "is_kept"), [(100, True), (1, False)])
+@pytest.mark.parametrize("path", PROBE_PATHS)
+async def test_a_probe_leaves_its_connection_fast_and_open_unless_the_node_is_nearly_full(
+    start_edge: Any, path: str, connections_max: int, is_kept: bool
+) -> None:
+    async with start_edge(limits=Limits(connections_max=connections_max)) as edge:
+        reader, writer = await asyncio.open_connection("127.0.0.1", edge.port)
+        writer.write(request("GET", path, b"", "Connection: keep-alive", "Keep-Alive: pipeline"))
+        head = await reader.readuntil(b"\r\n\r\n")
+        writer.close()
+    assert head.startswith(b"HTTP/1.1 200")
+    assert (b"Keep-Alive: pipeline=" in head, b"Connection: close" in head) == (is_kept, not is_kept)

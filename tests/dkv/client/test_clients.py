@@ -72,7 +72,7 @@ def test_get_set_and_delete_send_the_expected_commands_over_one_connection(node:
         {"cmd": "delete", "key": "k", "cas": 7},
     ]
     assert {(seen.method, seen.path) for seen in node.seen} == {("POST", "/")}
-    assert node.connections == 1, "connections are kept alive"
+    assert node.connections == 2, "the calls keep one connection, and the request for a mark has another"
 
 
 def test_a_missing_key_gives_none_for_get_and_false_for_delete(node: Any, connect: Connect) -> None:

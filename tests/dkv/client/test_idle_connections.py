@@ -5,17 +5,17 @@ import socket
 from contextlib import AsyncExitStack, closing
 from functools import partial
 from types import SimpleNamespace
-from unittest.mock import Mock
 
 import pytest
 from aiohttp import web
 from msgspec.structs import replace
 
-from dkv.client.kernel.probes import Probes
+from dkv.client.kernel.probes import probe_of
 from dkv.client.requests.protocol import Request
 from dkv.client.requests.steps import Send
 from dkv.client.transport import pool_aio
 from dkv.client.transport.pool_sync import Pool
+from dkv.protocol import pipelining
 
 
 class FakeConnection:
@@ -34,21 +34,35 @@ def test_the_pool_trims_the_node_with_the_most_idle_connections_when_the_limit_i
     for number, connections in enumerate(nodes):
         for connection in connections:
             pool._busy.add(connection)
-            pool._release(
-                SimpleNamespace(connection=connection, sending=None, send=SimpleNamespace(node=number, is_long=False))
-            )
+            send = Send(str(number), Request("GET", "/"), 60)
+            pool._release(SimpleNamespace(connection=connection, sending=None, send=send))
     still_open = [sum(each.is_open for each in connections) for connections in nodes]
     assert still_open == kept
 
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("is_blocking", [True, False])
-async def test_a_leader_probe_does_not_use_the_connection_of_ordinary_calls(is_blocking):
-    async def tell_port(request):
-        return web.json_response(request.transport.get_extra_info("peername")[1])
+@pytest.mark.parametrize(
+    ("requests", "offers_pipelining", "connections"),
+    [
+        ("call probe call probe", True, [0, 1, 0, 1]),
+        ("probe call probe call", True, [0, 0, 1, 0]),
+        ("probe call probe call", False, [0, 1, 0, 1]),  # A node of 0.17, or a proxy.
+        ("probe wait probe", True, [0, 1, 0]),
+    ],
+)
+async def test_probes_keep_a_connection_of_their_own_which_a_call_takes_only_if_it_is_fast(
+    is_blocking, requests, offers_pipelining, connections
+):
+    ports = []
+
+    async def note_port(request):
+        ports.append(request.transport.get_extra_info("peername")[1])
+        offer = {"Connection": "keep-alive", pipelining.HEADER: pipelining.ANNOUNCEMENT}
+        return web.Response(headers=offer if offers_pipelining and pipelining.HEADER in request.headers else {})
 
     async with AsyncExitStack() as stack:
-        runner = web.ServerRunner(web.Server(tell_port))
+        runner = web.ServerRunner(web.Server(note_port))
         await runner.setup()
         stack.push_async_callback(runner.cleanup)
         await web.TCPSite(runner, "127.0.0.1", 0).start()
@@ -59,9 +73,8 @@ async def test_a_leader_probe_does_not_use_the_connection_of_ordinary_calls(is_b
             pool = pool_aio.Pool(None, lambda found: socket.socket(*found[:3]))
             stack.push_async_callback(pool.close)
             exchange = pool.exchange
-        probes = Probes(Mock(known=[address], cluster_header=dict))
-        probes.want_leader(0.0, None, None)
-        probe = replace(probes.take()[0].send, timeout_s=60)
         call = Send(address, Request("GET", "/"), 60)
-        before, probed, after = [(await exchange(send)).body for send in (call, probe, call)]
-    assert before == after != probed
+        sends = {"call": call, "wait": replace(call, is_long=True), "probe": probe_of(address, "/leader", {}, 60)}
+        for name in requests.split():
+            await exchange(sends[name])
+    assert [list(dict.fromkeys(ports)).index(port) for port in ports] == connections

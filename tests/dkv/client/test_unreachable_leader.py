@@ -94,7 +94,7 @@ def test_a_new_leader_is_asked_directly_and_the_old_one_is_not_probed(is_sharded
     cluster.repeat(SET, 1)
     cluster.run.sent.clear()
     cluster.repeat(SET, 2)
-    assert {(send.node, send.request.path) for send in cluster.run.sent} == {(B, "/")}
+    assert {(send.node, send.request.path) for send in cluster.run.sent} - {(B, "/nodes")} == {(B, "/")}
 
 
 def test_a_write_retried_through_a_follower_keeps_the_same_idempotency_id():
