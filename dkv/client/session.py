@@ -140,8 +140,8 @@ class Session:
         They are used by the blocking helper clients that work for this client. They are separate from this client's own
         queues, because the threads must not wait for a busy event loop.
         """
-        self._owner_nodes: Nodes | None = None
-        """If this client is a background helper of another client, that other client's known nodes. Otherwise None."""
+        self._owner_probes: Probes | None = None
+        """If this client is a background helper of another client, that other client's probes. Otherwise None."""
 
     def reset_after_fork(self, pid: int, rng: random.Random) -> None:
         """Give the forked child ``pid`` its own idempotency ids, and its own process number in the history."""
@@ -160,13 +160,13 @@ class Session:
         """Link this session to ``other``, for a helper client that does background work for the client of ``other``.
 
         Call this before the first request. The two sessions then share the access token, including later replacements
-        of it. As long as this session knows only one address, it also adopts the members that ``other`` learns. All
-        helpers of ``other`` share one set of queues for releasing locks and ephemeral keys.
+        of it. This session also adopts the members that ``other`` learns. All helpers of ``other`` share one set of
+        queues for releasing locks and ephemeral keys.
         """
         self.access = other.access
         self.probes = Probes(self.nodes, self.access.headers, known_ip_addresses)
         self._releases = other._releases_in_threads
-        self._owner_nodes = other.nodes
+        self._owner_probes = other.probes
 
     def settings(self) -> dict[str, Any]:
         """Return the constructor arguments for a client with the same settings. Raises ``BadArgument``."""
@@ -252,9 +252,8 @@ class Session:
     def operation(self, call: Call[T], only: str | None, deadline: float) -> Operation[T]:
         """Create the state machine that runs ``call``. If the address ``only`` is given, no other node is asked."""
         node = None if only is None else parse_address(only)
-        if self._owner_nodes is not None and len(self.nodes) == 1:
-            for address in self._owner_nodes.known:
-                self.nodes.admit(address)
+        if self._owner_probes is not None:
+            self.probes.follow(self._owner_probes)
         if self.access.headers:
             credentials = self.access.headers if call.token is None else arguments.credentials(call.token)
             headers = {**call.request.headers, **credentials}

@@ -176,3 +176,34 @@ def test_a_client_with_one_address_reads_at_other_members_only_after_a_failure_o
     assert read_at(2) == {A, C}
     assert read_at(4) == {B}
     assert read_at(MEMBERS_INTERVAL_S) == {A, B, C}
+
+
+@pytest.mark.parametrize("is_direct", [False, True])
+def test_the_renewal_threads_of_an_async_client_know_whether_it_reaches_the_nodes_directly(is_direct):
+    client = AsyncClient([A, B])
+    with client._blocking_client() as renewing:
+        if is_direct:
+            client._session.nodes.hear_leader(B, reply({}, leader=B).headers)
+        step = renewing._session.operation(locks.ask("l", "me", 10, 0, "", ""), None, 5.0).start(0.0)
+    assert renewing._session.nodes.is_direct == is_direct
+    assert step.node == B or not is_direct
+
+
+def test_the_renewal_threads_of_an_async_client_ask_for_the_members_only_if_the_client_itself_does_not():
+    client = AsyncClient([A, B])
+    owner = client._session
+    owner.nodes.hear_leader(B, reply({}, leader=B).headers)
+    with client._blocking_client() as renewing:
+        helper = renewing._session
+        helper.nodes.hear_term(reply({}).headers)
+
+        def probes_at(now):
+            helper.operation(locks.ask("l", "me", 10, 0, "", ""), None, now + 5).start(now)
+            return len(helper.probes.take())
+
+        for now in (0.0, 20.0, 40.0):
+            owner.probes.want_members(now)
+            owner.probes.hear_members(reply(listing(A, B, f"127.0.0.1:{5000 + int(now)}")))
+            assert probes_at(now + 1) == 0
+        assert "127.0.0.1:5040" in helper.nodes.known
+        assert probes_at(60.0) == 1
