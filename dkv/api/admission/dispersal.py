@@ -2,17 +2,21 @@
 
 If all ended in one instant, each watcher would get no changes until the whole crowd had reconnected, and the crowd's
 TLS handshakes would reach the other nodes together.
+
+The watchers are sent to the node that has just restarted or joined, if there is one. It has no watchers yet. And in a
+rolling restart, each other node would soon send them away again.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from itertools import islice
 from typing import Any, Final
 
 from dkv.api.admission.long_requests import Room, stopping
+from dkv.errors import ShuttingDown
 from dkv.runtime.clock import Clock
 
 RATE_MIN: Final = 200.0
@@ -25,6 +29,21 @@ STEP_S: Final = 0.02
 
 FEW: Final = 16
 """Up to this many watches end at once, so they delay no stop. One client opens as many connections at a time."""
+
+RESTARTED_S_MAX: Final = 600.0
+RESTARTED_GAP_S: Final = 0.5
+"""A peer counts as just restarted if its link is at most this old, and younger by the gap than every other link.
+
+Links that came up together show only that this node has started itself.
+"""
+
+
+def restarted_last(link_ages_s: Mapping[str, float]) -> str:
+    """Return the peer that has just restarted or joined, given the age of the link to each peer, or else ""."""
+    peers = sorted(link_ages_s, key=link_ages_s.__getitem__)
+    if len(peers) < 2 or link_ages_s[peers[0]] > min(RESTARTED_S_MAX, link_ages_s[peers[1]] - RESTARTED_GAP_S):
+        return ""
+    return peers[0]
 
 
 def due(count: int, elapsed_s: float, within_s: float) -> int:
@@ -45,6 +64,8 @@ class Dispersal:
         self._room = room
         self._clock = clock
         self._is_worthwhile = is_worthwhile
+        self.link_ages_s: Callable[[], Mapping[str, float]] = dict
+        """Returns the age of this node's link to each other voter that is connected, by that voter's REST address."""
 
     @property
     def is_running(self) -> bool:
@@ -64,12 +85,20 @@ class Dispersal:
         try:
             while room.open and not room.is_closed and may_go_on() and self._is_worthwhile():
                 step = due(count, self._clock.now() - began, within_s) - ended
+                why = self.reason()
                 for watch in islice(watches, step):
                     if (end := room.open.get(watch)) is not None:
-                        end(stopping())
+                        end(why)
                 ended += step
                 if ended == count:
                     return
                 await asyncio.sleep(STEP_S)
         finally:
             room.dispersals -= 1
+
+    def reason(self) -> ShuttingDown:
+        """Return the error with which a watch ends."""
+        why = stopping()
+        if address := restarted_last(self.link_ages_s()):
+            why.details["next"] = address
+        return why

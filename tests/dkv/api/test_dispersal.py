@@ -66,3 +66,21 @@ async def test_new_watches_are_refused_only_while_a_dispersal_runs_and_watchers_
     await running
     crowd.room.check()
     assert len(crowd.ended_at) == 399
+
+
+@pytest.mark.parametrize(
+    ("link_ages_s", "next_node"),
+    [
+        ({"a": 9000, "b": 5, "c": 60}, "b"),
+        ({"a": 5.1, "b": 5}, None),
+        ({"a": 9000, "b": 4000}, None),
+        ({"a": 5}, None),
+        ({}, None),
+    ],
+)
+async def test_watchers_are_sent_to_a_node_only_if_it_has_just_restarted(monkeypatch, link_ages_s, next_node):
+    crowd, errors = Crowd(0, monkeypatch), []
+    crowd.room.open["watch"] = errors.append
+    crowd.dispersal.link_ages_s = lambda: link_ages_s
+    await crowd.dispersal.run()
+    assert [error.details.get("next") for error in errors] == [next_node]

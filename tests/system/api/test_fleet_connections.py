@@ -5,13 +5,16 @@ import re
 import signal
 import socket
 import threading
+import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import AsyncExitStack, ExitStack, suppress
 from itertools import count
+from urllib.request import urlopen
 
 import pytest
 
+from dkv.api.admission.dispersal import RESTARTED_GAP_S
 from dkv.client import AsyncClient, Client, DkvError
 from dkv.client.kernel import probes
 from tests.system.processes import PATIENCE_S, cluster, eventually, leading
@@ -96,3 +99,35 @@ def test_a_program_that_waits_for_a_lock_keeps_its_connections(start, monkeypatc
             assert settled > 0
             assert len(dials) - settled <= 2
         waiting.result(PATIENCE_S)
+
+
+@pytest.mark.parametrize("kind", [Client, AsyncClient])
+def test_the_watches_of_a_stopping_node_move_to_the_node_that_has_joined_last(start, kind):
+    nodes = cluster(start, 3)
+    time.sleep(2 * RESTARTED_GAP_S)
+    nodes.append(start("n4", "--join", nodes[0].ready["gossip"]))
+    eventually(lambda: len(nodes[1].voters()), 4)
+
+    def watchers():
+        with urlopen(f"http://{nodes[3].ready['rest']}/metrics", timeout=PATIENCE_S) as reply:
+            text = reply.read().decode()
+        return float(re.search(r"^dkv_http_watchers (\S+)", text, re.MULTILINE)[1])
+
+    def stop_and_check():
+        assert watchers() == 3, "a client takes the nodes in turn"
+        assert nodes[1].end() == 0
+        nodes[0].put("k", "v")
+
+    async def watch_async():
+        async with AsyncClient(rest(*nodes), PATIENCE_S) as client, AsyncExitStack() as stack:
+            watches = [await stack.enter_async_context(client.watch("k")) for _ in range(12)]
+            stop_and_check()
+            return [(await anext(each)).val for each in watches], watchers()
+
+    def watch():
+        with Client(rest(*nodes), PATIENCE_S) as client, ExitStack() as stack:
+            watches = [stack.enter_context(client.watch("k")) for _ in range(12)]
+            stop_and_check()
+            return [next(each).val for each in watches], watchers()
+
+    assert (watch() if kind is Client else asyncio.run(watch_async())) == (["v"] * 12, 6)
