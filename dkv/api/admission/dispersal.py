@@ -19,8 +19,11 @@ from dkv.api.admission.long_requests import Room, stopping
 from dkv.errors import ShuttingDown
 from dkv.runtime.clock import Clock
 
-RATE_MIN: Final = 200.0
-"""The watches that end in a second, unless there are too many for that. Their reconnects take a fraction of a core."""
+RATE_MIN: Final = 70.0
+"""The watches that end in a second, unless there are too many for that.
+
+A reconnect costs its client up to 5 ms, and one process may hold all the watches. It then needs a third of a core.
+"""
 
 DURATION_S_MAX: Final = 2.8
 """The longest time that the watches take to end. With the last step, a stop then takes at most 3 s longer."""

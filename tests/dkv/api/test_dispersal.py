@@ -50,7 +50,7 @@ async def test_watches_end_evenly_and_only_many_of_them_delay_a_stop(monkeypatch
 @pytest.mark.parametrize("until_s", [0.0, 0.5])
 @pytest.mark.parametrize("why", ["no leader", "the node's own reason"])
 async def test_a_dispersal_stops_as_soon_as_waiting_is_of_no_use(monkeypatch, why, until_s):
-    crowd = Crowd(400, monkeypatch, lambda now: why != "no leader" or now < until_s)
+    crowd = Crowd(100, monkeypatch, lambda now: why != "no leader" or now < until_s)
     await crowd.dispersal.run(may_go_on=lambda: why == "no leader" or crowd.now < until_s)
     assert crowd.now == pytest.approx(until_s, abs=1.1 * STEP_S)
     assert len(crowd.ended_at) == pytest.approx(until_s * RATE_MIN, abs=5)

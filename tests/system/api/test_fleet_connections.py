@@ -25,7 +25,7 @@ from tests.system.releases import released
 from tests.system.watching import rest
 
 pytestmark = pytest.mark.slow
-WATCHERS = 200
+WATCHERS = 70
 
 
 def last_changes(nodes, node, end_node):
