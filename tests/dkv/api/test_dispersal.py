@@ -42,7 +42,7 @@ class Crowd:
 async def test_watches_end_evenly_and_only_many_of_them_delay_a_stop(monkeypatch, count, within_s, took_s):
     crowd = Crowd(count, monkeypatch)
     await crowd.dispersal.run(within_s)
-    assert (len(crowd.ended_at), crowd.now) == (count, pytest.approx(took_s, abs=1.1 * STEP_S))
+    assert (len(crowd.ended_at), crowd.now) == (count, pytest.approx(took_s, abs=STEP_S + 1 / RATE_MIN))
     if took_s:
         assert max(Counter(crowd.ended_at.values()).values()) <= count * STEP_S / took_s + 1
 
