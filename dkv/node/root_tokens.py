@@ -90,11 +90,27 @@ class RootTokens:
             self._confirmed.update(tokens)
             self._roots = list(self.current())
 
-    def follow(self) -> None:
-        """Compare the token file with the stored tokens, if either has changed.
+    def after_turn(self, applied: Callable[[], Iterable[Entry]]) -> None:
+        """Call this after each iteration of the Raft loop. ``applied`` returns the entries that it has applied.
 
-        Call this after each iteration of the Raft loop, so that a token is found before it is revoked.
+        A lagging node may apply a token's creation and its revocation together, so that no state has the token.
         """
+        self.follow()
+        if self._confirmed.issuperset(self._roots):
+            return
+        hashes = {hash_of(token) for token in self.unconfirmed()}
+        if found := _limited_among(hashes, _rows_written(applied(), hashes)):
+            self._limit(found)
+            self._compared_tokens = ()
+            self.follow()
+
+    def _limit(self, found: Mapping[str, str]) -> None:
+        if found:
+            self._limited |= found
+            self._save("".join(f"{digest} {name}\n" for digest, name in self._limited.items()).encode())
+
+    def follow(self) -> None:
+        """Compare the token file with the stored tokens, if either has changed."""
         listed = self.listed
         rows = self._system()
         if listed is self._compared_tokens and rows is self._compared_rows:
@@ -106,9 +122,7 @@ class RootTokens:
             found |= _limited_among(unjudged, _rows_written(self._unapplied(), unjudged))
         self._compared_tokens = listed
         self._compared_rows = rows
-        if found:
-            self._limited |= found
-            self._save("".join(f"{digest} {name}\n" for digest, name in self._limited.items()).encode())
+        self._limit(found)
         self._roots = [token for token in listed if hashes[token] not in self._limited]
         self._confirmed.intersection_update(self._roots)
         if not self._confirmed.issuperset(self._roots):

@@ -6,7 +6,7 @@ The cluster stores only the SHA-256 of a token. Tokens are random, so a slow pas
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 import msgspec
@@ -93,10 +93,21 @@ class Grant:
         )
 
 
-class _ReadsOnlyForNow(Grant):
-    __slots__ = ()
+class UnconfirmedRoot(Grant):
+    """The rights of a token in a node's token file, until the node has confirmed that it is no client's access token.
+
+    It allows what works without a leader: reads, and writes while ``may_write`` returns True.
+    """
+
+    __slots__ = ("_may_write",)
+
+    def __init__(self, may_write: Callable[[], bool]) -> None:
+        super().__init__("root", Rights(read=("",)))
+        self._may_write = may_write
 
     def check_write(self, key: str) -> None:
+        if self._may_write():
+            return
         raise NoLeader(
             "This node has had no leader since it read its token file, so it cannot write. Nothing was done; try "
             "another node, or retry shortly.",
@@ -105,11 +116,6 @@ class _ReadsOnlyForNow(Grant):
 
 
 ROOT: Final = Grant("root", Rights(admin=True))
-UNCONFIRMED_ROOT: Final[Grant] = _ReadsOnlyForNow(ROOT.name, Rights(read=("",)))
-"""The rights of a token in a node's token file, until the node has confirmed that it is not a client's access token.
-
-It allows what works without a leader.
-"""
 ANYBODY: Final = Grant("anonymous", Rights(admin=True))
 """Full access rights, which are given to a request that does not need an access token."""
 NOBODY: Final = Grant("nobody", Rights())

@@ -17,6 +17,7 @@ from dkv.kv.commands import Command, Op
 from dkv.kv.state_machine import KeyValue
 from dkv.node.root_tokens import RootTokens
 from dkv.protocol.auth import hash_of
+from dkv.store.contract import View
 from tests.dkv.api.conftest import FakeStore
 from tests.dkv.api.followers import standing_clock
 from tests.dkv.api.root_tokens import ROOT, ROOTS, policy, shop
@@ -251,6 +252,20 @@ async def test_without_a_leader_a_new_root_token_reads_and_its_writes_may_be_ret
         assert (await edge.ask("PUT", "/v1/kv/a", "v", **ROOT)).body["retryable"]
         assert [read["level"] for read in store.reads] == ["none", "none"]
         assert store.writes == []
+
+
+@pytest.mark.parametrize(("has_tokens", "status"), [(False, 200), (True, 503)])
+async def test_without_a_leader_of_group_one_a_new_root_token_writes_if_no_token_is_stored(
+    start_edge, monkeypatch, has_tokens, status
+):
+    store = FakeStore(leader=None)
+    if has_tokens:
+        async with start_edge(policy=policy()) as leader:
+            await leader.ask("PUT", "/v1/tokens/web", {"read": ["r/"]}, **ROOT)
+        store.machine, store.index = leader.store.machine, leader.store.index
+    monkeypatch.setattr(store, "view", lambda: View("n1", None, 7, store.index, shards=1))
+    async with start_edge(store, policy=policy_of_file(ROOTS[0], store)) as edge:
+        assert (await edge.ask("PUT", "/v1/kv/a", "v", **ROOT)).status == status
 
 
 @pytest.mark.parametrize("path", ["/", "/v1/txn"])

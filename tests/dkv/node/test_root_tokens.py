@@ -48,6 +48,14 @@ def test_a_token_is_recognised_in_an_unapplied_entry_but_not_in_a_users_value(tm
     assert Node(tmp_path, {}, [entry]).tokens.current() == [ROOT]
 
 
+def test_a_token_is_recognised_if_its_creation_and_its_revocation_are_applied_together(tmp_path):
+    commands = [Command(Op.SET, KEY, stored(WEB)), Command(Op.DELETE, KEY)]
+    entries = [Entry(b"\0" + encode_batch(Batch(1, [each])), 7 + at, 1) for at, each in enumerate(commands)]
+    node = Node(tmp_path, {})
+    node.tokens.after_turn(lambda: entries)
+    assert node.tokens.current() == Node(tmp_path, {}).tokens.current() == [ROOT]
+
+
 @pytest.mark.asyncio
 async def test_tokens_are_confirmed_in_the_background_once_there_is_a_leader(tmp_path, monkeypatch):
     monkeypatch.setattr("dkv.node.root_tokens.CONFIRM_AGAIN_S", 0)
