@@ -14,8 +14,8 @@ from dkv_harness.cluster.startup import words_of
 from dkv_harness.faults.plan.plan import Plan
 
 CONFIGURATION = "dkv.toml"
-TABLES = {"scrub_interval_s": "integrity"}
-"""Maps a dkv setting to its table in the TOML configuration file. Unlisted settings go into ``[raft_options]``."""
+TABLES = {"scrub_interval_s": "[integrity]", "history_changes": ""}
+"""Maps a dkv setting to the header of its TOML table, or to "" for none. Others go into ``[raft_options]``."""
 NEWEST_LIMIT = "journal_bytes"
 """The name of the dkv setting that shows whether a dkv version accepts very small size limits.
 
@@ -76,10 +76,10 @@ def configured(path: Path, command: str, settings: Mapping[str, int | str]) -> s
     """Write the settings, if any, to a configuration file, and return the command with ``--config`` added for it."""
     if not settings:
         return command
-    tables: dict[str, str] = {}
+    tables = {"": ""}  # Settings without a table must come first.
     for name, value in settings.items():
-        table = TABLES.get(name, "raft_options")
-        tables[table] = tables.get(table, f"[{table}]\n") + f"{name} = {value}\n"
+        table = TABLES.get(name, "[raft_options]")
+        tables[table] = tables.get(table, f"{table}\n") + f"{name} = {value}\n"
     path.mkdir(parents=True, exist_ok=True)
     file = (path / CONFIGURATION).resolve()
     file.write_text("".join(tables.values()))

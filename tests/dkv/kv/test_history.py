@@ -196,3 +196,15 @@ def test_a_checkpoint_saves_only_the_newest_changes_that_fit_into_the_history_si
     for block in changes.saved(0, share, lambda key: None):
         loaded.restore(block, lambda key: None)
     assert (loaded.oldest, len(loaded)) == (entries - kept, kept)
+
+
+def test_a_shortened_history_keeps_about_the_given_number_of_changes(monkeypatch):
+    for name in ("CHANGES_MAX", "SEGMENT_CHANGES"):
+        monkeypatch.setattr(history_module, name, getattr(history_module, name))
+    history_module.shorten(50)
+    history = History()
+    for index in range(1, 200):
+        history.note("key", history_module.DELETED)
+        history.close(index, 1)
+    assert 50 <= len(history) < 60
+    assert not history.reaches(Place(100))
