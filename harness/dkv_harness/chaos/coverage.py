@@ -43,6 +43,8 @@ class Covered(msgspec.Struct, frozen=True, kw_only=True):
     """For each guarantee in dkv's manual, how often it was tested, by scripts or by clients that verify their
     own keys.
     """
+    inconclusive: dict[str, int] = {}
+    """The scripts and the owners' watches that ended without a verdict, by the reason or the error's code."""
     episodes: dict[str, int] = {}
     """Counts for the fault episodes (``chaos --episodes``): how many steps ran, and how many of their checks passed."""
     interrupted: dict[str, int] = {}
@@ -134,6 +136,8 @@ class Coverage:
         ]
         if self.total.promises:
             rows.append(("promises checked", _listed(self.total.promises)))
+        if self.total.inconclusive:
+            rows.append(("inconclusive scripts and watches", _listed(self.total.inconclusive)))
         return rows + self.episode_rows()
 
     def episode_rows(self) -> list[tuple[str, str]]:

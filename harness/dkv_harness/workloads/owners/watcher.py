@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from functools import partial
 from itertools import starmap
 
@@ -79,9 +79,12 @@ class Watcher:
                 self._next_page = page.body["next"]
                 self.is_open = True
             return
-        with suppress(DkvError, TimeoutError):
+        try:
             async with asyncio.timeout(OPEN_S):
                 await self._events.__aenter__()
+        except (DkvError, TimeoutError) as error:
+            self._timeline.tally.give_up(error)
+        else:
             self._start.append(self._note("starts without a cursor"))
             self.is_open = True
 
@@ -99,8 +102,11 @@ class Watcher:
                     self._events = self._watch(token=cursor)
         except BadRequest as error:
             raise Broken(Promise.WATCHES, f"a watch of {self._name!r} could not resume: {error}") from error
-        except (DkvError, TimeoutError) as error:
+        except TimeoutError:
+            self._note("ends as planned")
+        except DkvError as error:
             self._note(f"ends with {type(error).__name__}")
+            self._timeline.tally.give_up(error)
         finally:
             self.is_open = False
             await self._events.aclose()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import replace
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from dkv_harness.errors import HarnessError
@@ -19,6 +19,7 @@ from dkv_harness.workloads.owners.scripts.script import Inconclusive, Script
 from dkv_harness.workloads.owners.wire import Response, request
 from dkv_harness.workloads.owners.writer import Unsettled, Writer
 
+from dkv.errors import Forbidden, NoLeader
 from tests.harness.workloads.owners.sessions import session_with
 
 pytestmark = pytest.mark.asyncio
@@ -50,6 +51,17 @@ async def test_a_writer_gives_up_if_the_outcome_of_its_write_cannot_be_determine
 ) -> None:
     with pytest.raises(Unsettled):
         await write(Mock(side_effect=[*responses, DONE]), has_ids=has_ids)
+
+
+@pytest.mark.parametrize(
+    ("error", "reason"),
+    [(Inconclusive(), "too slow or unanswered"), (NoLeader(""), "outage"), (Forbidden(""), "FORBIDDEN")],
+)
+async def test_a_script_that_an_error_ends_is_counted_by_the_reason(error, reason) -> None:
+    session = session_with(Mock())
+    await Script(session, Mock()).perform(AsyncMock(side_effect=error))
+    assert session.shared.tally.inconclusive == {reason: 1}
+    session.shared.report.assert_not_called()
 
 
 async def test_a_script_is_inconclusive_after_a_write_with_an_unknown_outcome() -> None:

@@ -11,7 +11,7 @@ from functools import partial
 
 from dkv.client import CasMismatch, Delete, DkvError, Get, Incr, Locked, Set
 from dkv_harness.workloads.owners.model.promises import Promise
-from dkv_harness.workloads.owners.scripts.script import POLL_S, Inconclusive, Script
+from dkv_harness.workloads.owners.scripts.script import POLL_S, Script
 
 TTL_S = 1.2
 HELD_S = 1.5 * TTL_S
@@ -45,11 +45,13 @@ async def calls(script: Script) -> None:
         txn = api.txn().compare(text, value="one").then(Set(data, b"\xff"), Set(text, "two")).otherwise(Get(text))
         expect("the transaction's success", bool(await call(txn.commit)), True)
         values = [event.val for event in await client.take(events, 2)]
-        expect("what a watch told", values, ["one", "two"][: len(values)])
+        if values:  # In a slow cluster, the watch may time out first.
+            expect("what a watch told", values, ["one", "two"][: len(values)])
     expect("a new counter", await call(api.incr, number, 5), 5)
     answers = await call(api.batch, [Incr(number, -2), Get(data), Delete(text)])
-    if any(isinstance(answer, DkvError) for answer in answers):
-        raise Inconclusive
+    for answer in answers:
+        if isinstance(answer, DkvError):
+            raise answer
     expect("what a batch returned", [answer.val for answer in answers], ["3", b"\xff", None])
     script.expect(Promise.MIN_INDEX, "a session's stale read", await call(api.get, text, "none"), None)
     expect("the renewal of a deleted key", await call(api.renew, text, TTL_S), False)
@@ -70,7 +72,8 @@ async def held_locks(script: Script) -> None:
     script.rely_on_time()
     lock = client.api.lock(f"{script.prefix}lock", ttl=TTL_S, timeout=WAIT_S)
     campaign = client.api.election(f"{script.prefix}election").campaign("leader", ttl=TTL_S, timeout=WAIT_S)
-    async with client.entered(lock) as held, client.entered(campaign) as leading:
+    async with client.holding(lock) as hold, client.entered(campaign) as leading:
+        held = hold.held
         began_s = script.clock()
         tokens = {held.name: held.token, leading.name: leading.token}
         for token in tokens.values():
@@ -78,10 +81,10 @@ async def held_locks(script: Script) -> None:
         while script.clock() < began_s + HELD_S:
             await asyncio.sleep(POLL_S)
             grant = script.rng.choice((held, leading))
-            promise = Promise.CLIENT_LOCKS if script.clock() > began_s + TTL_S else Promise.LOCK_HOLDER
             holder = (await rival.call(script.session, rival.api.lock_state, grant.name)).holder
             grant.check()
-            script.expect(promise, f"the token of the held {grant.name!r}", holder and holder.token, tokens[grant.name])
+            what = f"the token of the held {grant.name!r}"
+            script.expect(Promise.LOCK_HOLDER, what, holder and holder.token, tokens[grant.name])
         await script.cast.admin.unlock(held.name)
         revoked_s = script.clock()
         with suppress(Locked):
@@ -101,8 +104,9 @@ async def cut_off_holder(script: Script) -> None:
     script.rely_on_time()
     async with (
         script.cast.proxied(type(other.api), script.shared.caller.node()) as (holder, links),
-        holder.entered(holder.api.lock(name, ttl=PROXIED_TTL_S, timeout=PROXIED_WAIT_S)) as held,
+        holder.holding(holder.api.lock(name, ttl=PROXIED_TTL_S, timeout=PROXIED_WAIT_S)) as hold,
     ):
+        held = hold.held
         script.expect_new_token(held.token)
         await asyncio.sleep(script.rng.uniform(0, PROXIED_TTL_S / 2))
         cut_s = script.clock()

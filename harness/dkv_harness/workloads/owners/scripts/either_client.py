@@ -5,13 +5,31 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager, contextmanager, suppress
+from contextlib import (
+    AbstractAsyncContextManager,
+    AsyncExitStack,
+    ExitStack,
+    asynccontextmanager,
+    contextmanager,
+    suppress,
+)
+from dataclasses import dataclass
 from functools import partial
 from itertools import islice
 from typing import Any
 
-from dkv.client import AsyncClient, Client, DkvError
+from dkv.client import AsyncClient, Client, LockLost
 from dkv_harness.workloads.owners.session import Session
+
+
+@dataclass
+class Hold:
+    """One ``with`` block of a lock. ``held`` is its handle, and the other fields are set when it is left."""
+
+    held: Any
+    safe_until: float = 0.0
+    """The lock's ``held_until`` just before the block was left."""
+    loss: LockLost | None = None
 
 
 class EitherClient:
@@ -64,8 +82,23 @@ class EitherClient:
         stack = ExitStack()
         try:
             yield await self._in_thread(partial(stack.enter_context, block))
-        finally:
-            await asyncio.shield(self._in_thread(partial(_leave, stack)))
+        except BaseException:
+            with suppress(LockLost):  # It must not replace the violation or cancellation that has ended the block.
+                await asyncio.shield(self._in_thread(stack.close))
+            raise
+        await asyncio.shield(self._in_thread(stack.close))
+
+    @asynccontextmanager
+    async def holding(self, lock: Any) -> AsyncIterator[Hold]:
+        """Enter a lock that the script may lose on purpose. The ``LockLost`` of its exit is kept, and not raised."""
+        async with AsyncExitStack() as stack:
+            hold = Hold(await stack.enter_async_context(self.entered(lock)))
+            yield hold
+            hold.safe_until = hold.held.held_until
+            try:
+                await stack.aclose()
+            except LockLost as error:
+                hold.loss = error
 
     async def close(self) -> None:
         if isinstance(self.api, AsyncClient):
@@ -82,8 +115,3 @@ class EitherClient:
 def _opened_on_entry(open_watch: Callable[[], Any]) -> Iterator[Any]:
     with open_watch() as events:
         yield events
-
-
-def _leave(stack: ExitStack) -> None:
-    with suppress(DkvError):  # A lost lock must not replace the violation or cancellation that has ended its block.
-        stack.close()

@@ -13,7 +13,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass
 from typing import Any
 
-from dkv.client import AsyncClient, Client
+from dkv.client import AsyncClient, Client, DkvError
 from dkv.client.requests.protocol import Request
 from dkv_harness.cluster.applications.links import Links
 from dkv_harness.workloads.owners.caller import TIMEOUT_S
@@ -70,6 +70,14 @@ class Script:
         self.rng = session.rng
         self.clock = session.shared.clock
         self._valid_until_s = math.inf
+
+    async def perform(self, steps: Callable[[Script], Awaitable[None]]) -> None:
+        """Run a script. Report its violation, or count why it was inconclusive."""
+        with self.session.reporting():
+            try:
+                await steps(self)
+            except* (Inconclusive, DkvError) as group:
+                self.shared.tally.give_up(group.exceptions[0])
 
     async def ask(self, method: str, path: str, body: Any = b"", **query: Any) -> Response:
         return await self.send(request(method, path, body, **query))

@@ -6,7 +6,7 @@ import asyncio
 import re
 from contextlib import aclosing, suppress
 
-from dkv.client import DkvError, WatchEvent
+from dkv.client import Forbidden, Unauthorized, WatchEvent
 from dkv.client.requests.protocol import Request
 from dkv.client.watches.watch_aio import AsyncWatch
 from dkv_harness.workloads.owners.model.promises import Promise
@@ -177,7 +177,8 @@ async def revocation(script: Script) -> None:
 
 
 async def _first_event(events: AsyncWatch) -> WatchEvent | None:
-    with suppress(DkvError, TimeoutError):
+    """Return a watch's first event, or None if it is refused or stays silent. Any other error proves nothing."""
+    with suppress(Unauthorized, Forbidden, TimeoutError):
         async with aclosing(events), asyncio.timeout(LISTEN_S):
             return await anext(events, None)
     return None
