@@ -19,6 +19,7 @@ from tests.sim.shards.world import World as ShardedWorld
 from tests.sim.world import World
 from tests.system.chaos_command import chaos
 from tests.zoo import table, trials
+from tests.zoo.clients import CLIENTS
 from tests.zoo.mutant import REACHED, Mutant, edit, watching
 from tests.zoo.mutants import MUTANTS
 from tests.zoo.trials import ROOT, Laboratory, Outcome, Trial
@@ -60,7 +61,7 @@ WORLDS = (("tcp", 0), *(("members", seed) for seed in range(6)))
 SHARDED_WORLDS = (0, 1, 2)
 
 
-@pytest.mark.parametrize("mutant", MUTANTS.values(), ids=lambda mutant: mutant.name)
+@pytest.mark.parametrize("mutant", (MUTANTS | CLIENTS).values(), ids=lambda mutant: mutant.name)
 def test_each_mutants_patches_still_apply_and_are_undone_afterwards(mutant: Mutant) -> None:
     patches = mutant.all_patches()
     before = [getattr(patch.owner, patch.name) for patch in patches]

@@ -58,7 +58,7 @@ from dkv_harness.faults.plan.drawing import draw
 from dkv_harness.faults.plan.operations import clients_for
 from dkv_harness.faults.plan.plan import Pair, Plan, with_clients, with_episodes, with_steps
 from dkv_harness.faults.plan.step_drawing import draw_episodes, interruptions
-from dkv_harness.faults.plan.workloads import CLIENT, REGISTER, WORKLOADS, Calls
+from dkv_harness.faults.plan.workloads import CLIENT, REGISTER, SERVICE, WORKLOADS, Calls
 from dkv_harness.history.records import Validity
 from dkv_harness.interfaces import Ability
 from dkv_harness.report.summary import replay_command
@@ -282,6 +282,7 @@ def _drawn(options: dict[str, Any], setting: Setting) -> Pair:
         clients=options["clients"] or clients_for(options["rate"]),
         rate=options["rate"],
         default_clients=means.adapter is None and is_everything and WORKLOADS[options["workload"]].calls is Calls.PLAIN,
+        short_history=options["workload"] == SERVICE.name and seed % 2 == 1,
     )
 
 
@@ -306,6 +307,7 @@ def _dealt(options: dict[str, Any], deal: Deal) -> Pair:
         is_two_phase=deal.is_two_phase,
         first_turns=deal.first_turns,
         idle_faults=deal.idle_faults,
+        short_history=deal.short_history,
     )
 
 

@@ -20,12 +20,13 @@ from dkv_harness.experiment.means import clocks_of
 from dkv_harness.experiment.target import Target
 from dkv_harness.faults.fault import UNTIL_SERVED, Fault
 from dkv_harness.faults.kinds.shards import AddGroup
-from dkv_harness.faults.plan.plan import IDLE_FAULTS, ROUGH_EVERY, Plan
-from dkv_harness.faults.plan.workloads import COUNT, OWNERS, PIPELINE, WATCH
+from dkv_harness.faults.plan.plan import HISTORY_CHANGES, IDLE_FAULTS, ROUGH_EVERY, Plan
+from dkv_harness.faults.plan.workloads import COUNT, OWNERS, PIPELINE, SERVICE, WATCH
 from dkv_harness.history.records import Check, FaultRecord, Phase
 from dkv_harness.workloads.counts import Counts
 from dkv_harness.workloads.late_grants import LateGrants
 from dkv_harness.workloads.mirrors import Mirrors
+from dkv_harness.workloads.owners.service.workload import Services
 from dkv_harness.workloads.owners.workload import TAGGED_KEY, Owners
 from dkv_harness.workloads.pipelines import Pipelines
 from dkv_harness.workloads.side_client import SideClient
@@ -53,6 +54,8 @@ def side_clients(experiment: Experiment, *, backups: int, flood: str | None) -> 
     if plan.has(OWNERS):
         owners = _owners(experiment)
         clients.append(owners)
+    if plan.has(SERVICE):
+        clients.append(_services(experiment, is_flooded=bool(flood)))
     if target.leases:
         clients.append(LeaseAudit(target.leases, experiment))
     if target.leases and target.rough_client and ROUGH_EVERY in plan.mix:
@@ -86,14 +89,15 @@ def is_sharded(target: Target, plan: Plan) -> bool:
 
 
 def wrong_clock_spans(faults: Sequence[Fault], records: Sequence[FaultRecord]) -> list[tuple[float, float]]:
-    """Return the time spans in which a fault may have made a node's monotonic clock wrong.
+    """Return the time spans in which a fault may have made a node's monotonic clock wrong."""
+    return _spans([fault for fault in faults if "monotonic" in clocks_of([fault.kind])], records)
 
-    Each span lasts from the fault's planned start until the fault was over.
-    """
+
+def _spans(faults: Sequence[Fault], records: Sequence[FaultRecord]) -> list[tuple[float, float]]:
+    """Return the time span of each fault, from its planned start until it was over."""
     over = (each for each in records if each.phase is Phase.HEAL or (each.phase, each.fired) == (Phase.INJECT, False))
     ends_s = {record.fault: record.ended_s for record in over}
-    wrong = (fault for fault in faults if "monotonic" in clocks_of([fault.kind]))
-    return [(fault.start_s, ends_s.get(fault.number, math.inf)) for fault in wrong]
+    return [(fault.start_s, ends_s.get(fault.number, math.inf)) for fault in faults]
 
 
 class LeaseAudit(SideClient):
@@ -121,11 +125,37 @@ def _owners(experiment: Experiment) -> Owners:
     assert target.shards is not None, "owners were planned for another system than dkv"
     planned_keys = experiment.world.busy_keys
     experiment.world.busy_keys = lambda: [*planned_keys(), *[TAGGED_KEY] * len(planned_keys())]
-    starts_s = [start_s for start_s, _ in wrong_clock_spans(plan.faults, ())]
     return Owners(
         target.shards,
         plan,
         experiment.clock,
         is_sharded=is_sharded(target, plan),
-        clocks_right_until_s=min(starts_s, default=math.inf),
+        clocks_right_until_s=_first_wrong_clock_s(plan),
     )
+
+
+def _services(experiment: Experiment, *, is_flooded: bool) -> Services:
+    target = experiment.target
+    plan = experiment.plan
+    assert target.shards is not None, "services were planned for another system than dkv"
+    has_unplanned_faults = is_flooded or plan.episodes is not None
+
+    def has_faults() -> bool:
+        now_s = experiment.clock()
+        spans = _spans(plan.faults, experiment.faults)
+        return has_unplanned_faults or any(start_s <= now_s < end_s for start_s, end_s in spans)
+
+    kept = plan.settings.get(HISTORY_CHANGES, plan.mix.get(HISTORY_CHANGES))
+    return Services(
+        target.shards,
+        plan,
+        experiment.clock,
+        is_sharded=is_sharded(target, plan),
+        clocks_right_until_s=_first_wrong_clock_s(plan),
+        has_faults=has_faults,
+        history_changes=None if kept is None else int(kept),
+    )
+
+
+def _first_wrong_clock_s(plan: Plan) -> float:
+    return min((start_s for start_s, _ in wrong_clock_spans(plan.faults, ())), default=math.inf)

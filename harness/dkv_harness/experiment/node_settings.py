@@ -11,10 +11,10 @@ from functools import cache
 from pathlib import Path
 
 from dkv_harness.cluster.startup import words_of
-from dkv_harness.faults.plan.plan import Plan
+from dkv_harness.faults.plan.plan import HISTORY_CHANGES, Plan
 
 CONFIGURATION = "dkv.toml"
-TABLES = {"scrub_interval_s": "[integrity]", "history_changes": ""}
+TABLES = {"scrub_interval_s": "[integrity]", HISTORY_CHANGES: ""}
 """Maps a dkv setting to the header of its TOML table, or to "" for none. Others go into ``[raft_options]``."""
 NEWEST_LIMIT = "journal_bytes"
 """The name of the dkv setting that shows whether a dkv version accepts very small size limits.
@@ -33,11 +33,14 @@ def settings_of(plan: Plan, node_command: str | None) -> dict[str, int | str]:
     """Return the dkv settings for a run of this plan.
 
     A plan of episodes (steps that interrupt Raft activities) also asks for very small size limits, such as for log
-    files. These are included only if the dkv version that ``node_command`` starts accepts them.
+    files. These are included only if the dkv version that ``node_command`` starts accepts them. A short watch
+    history is only for the testbed's own nodes, since a ``node_command`` may start a version before 0.18.
     """
     limits = plan.episodes.limits if plan.episodes else {}
     if limits and node_command is not None and not accepts_small_limits(node_command):
         limits = {}
+    if HISTORY_CHANGES in plan.mix and node_command is None:
+        limits = {**limits, HISTORY_CHANGES: plan.mix[HISTORY_CHANGES]}
     return {**limits, **plan.settings}
 
 

@@ -37,6 +37,7 @@ class Exercised:
     retried_writes: int = 0
     moved_slots: int = 0
     promises: Mapping[str, int] = field(default_factory=dict)
+    states: Mapping[str, int] = field(default_factory=dict)
     inconclusive: Mapping[str, int] = field(default_factory=dict)
 
 

@@ -25,11 +25,12 @@ from dkv_harness.cluster.configuration.roster import Node, Roster
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.experiment import checks
 from dkv_harness.experiment.files import RunFiles
+from dkv_harness.experiment.node_settings import settings_of
 from dkv_harness.faults.catalog import KINDS
 from dkv_harness.faults.fault import ClusterShape
 from dkv_harness.faults.plan import operations
 from dkv_harness.faults.plan.drawing import fits
-from dkv_harness.faults.plan.plan import IDLE_FAULTS, ROUGH_EVERY, Pair, Plan
+from dkv_harness.faults.plan.plan import HISTORY_CHANGES, IDLE_FAULTS, ROUGH_EVERY, Pair, Plan
 from dkv_harness.faults.plan.workloads import WORKLOADS
 from dkv_harness.history.records import Assumption, Check, Validity, Verdict
 from dkv_harness.systems import Ability, Adapter
@@ -145,7 +146,7 @@ def test_a_ten_minute_budget_covers_every_workload_and_varies_the_clusters(machi
     assert machine.chaos(f"--budget 10m --seed {seed}").exit_code == 0
     assert 560 < machine.now_s <= 600
     assert set(machine.kinds) <= POSSIBLE_KINDS
-    assert 0.4 < sum(plan.duration_s + 6 for plan in machine.plans if plan.episodes) / machine.now_s <= 0.5
+    assert 1 / 3 < sum(plan.duration_s + 6 for plan in machine.plans if plan.episodes) / machine.now_s <= 0.5
     assert max(count for kind, count in machine.kinds.items() if kind != "move-slots") <= 5
     assert {name for plan in machine.plans for name in plan.workloads} == set(WORKLOADS)
     assert {plan.nodes for plan in machine.plans} == {3, 4, 5}
@@ -161,6 +162,21 @@ def test_a_ten_minute_budget_covers_every_workload_and_varies_the_clusters(machi
         for place, fault in enumerate(plan.faults):
             assert fits(fault, plan.faults[:place], ClusterShape(plan.nodes))
             assert fault.end_s < plan.duration_s
+
+
+@pytest.mark.slow
+def test_services_get_a_fifth_of_a_budget_at_most_with_few_faults_and_both_lengths_of_history(machine: Machine) -> None:
+    machine.chaos("--budget 10m --seed 1")
+    plans = [plan for plan in machine.plans if "service" in plan.workloads]
+    assert [HISTORY_CHANGES in plan.mix for plan in plans] == [False, True]
+    assert sum(plan.duration_s + 6 for plan in plans) <= 600 / 5
+    assert all(len(plan.faults) == 2 and set(plan.kinds) <= {"kill", "pause", "isolate-leader"} for plan in plans)
+    assert [HISTORY_CHANGES in settings_of(plans[1], command) for command in (None, "old")] == [True, False]
+
+
+def test_a_budget_for_the_service_workload_runs_nothing_else(machine: Machine) -> None:
+    machine.chaos("--budget 2m --seed 1 --workload service")
+    assert {(plan.workloads, len(plan.faults)) for plan in machine.plans} == {(("service",), 2)}
 
 
 @pytest.mark.parametrize("seed", range(5))

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 import sys
 from pathlib import Path
 
 import pytest
-from dkv_harness.workloads.owners.model.promises import Promise
+from dkv_harness.workloads.owners.model.promises import Promise, ServicePromise
 
+from tests.paths import ROOT
 from tests.system.chaos_command import chaos
 
 pytestmark = pytest.mark.slow
 
+TRIES = 4
 OPTIONS = ("--workload", "owners", "--nodes", "1", "--faults", "none", "--rate", "100")
 RENEWS_NOTHING = """
 from dkv.__main__ import main
@@ -21,6 +24,35 @@ from dkv.kv.rows import Rows
 Rows.renew = lambda *_: None
 main()
 """
+CLIENTS_RENEW_NOTHING = """
+import sys
+
+if "serve" not in sys.orig_argv:
+    from tests.zoo.clients import CLIENTS
+
+    CLIENTS["never-renews"].apply()
+"""
+
+
+@pytest.mark.plain
+def test_a_run_of_the_owners_fails_if_the_clients_renew_nothing(tmp_path: Path, monkeypatch) -> None:
+    (tmp_path / "sitecustomize.py").write_text(CLIENTS_RENEW_NOTHING)
+    monkeypatch.setenv("PYTHONPATH", os.pathsep.join(map(str, (tmp_path, ROOT))))
+    for number in range(TRIES):
+        code, told = chaos(tmp_path / f"run-{number}", *OPTIONS, "--seed", "4", "--time", "3", "--backups", "0")
+        if code == 1:  # On a slow machine, the check is inconclusive.
+            break
+    assert (code, Promise.CLIENT_LOCKS in told["sentence"]) == (1, True), told["sentence"]
+
+
+def test_sound_clients_pass_as_services_with_a_short_history(tmp_path: Path) -> None:
+    options = ("--workload", "service", "--nodes", "1", "--faults", "none", "--rate", "20", "--backups", "0")
+    code, told = chaos(tmp_path / "run", *options, "--seed", "1", "--time", "3")
+    assert code == 0, told["sentence"]
+    covered = told["statistics"]["covered"]
+    for kind in ("Client", "AsyncClient"):
+        assert covered["promises"][f"{ServicePromise.MIRROR_STATES} ({kind})"] > 0
+        assert covered["inconclusive"] or covered["promises"][f"{ServicePromise.KEY_RECOVERS} ({kind})"] > 0
 
 
 def test_a_healthy_node_and_its_backup_pass_the_checks_of_all_guarantees(tmp_path: Path) -> None:

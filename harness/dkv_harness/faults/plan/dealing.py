@@ -5,9 +5,9 @@ states that a single run with all features would not, because features suppress 
 a few dozen runs, so independent random choices would leave many options untested. The dealer therefore always picks the
 least used option, and uses the seed only to break ties.
 
-Every third run consists of *episodes*, which are steps that interrupt Raft activities such as elections. Such runs take
-up to half of the time. They and a few others have a ``Focus``: they test only Raft or storage, on a small cluster,
-without additional workloads or optional features.
+One run in four consists of *episodes*, which are steps that interrupt Raft activities such as elections. Such runs take
+up to half of the time. They and a few others have a ``Focus``: they test only Raft, storage or the clients, on a small
+cluster, without additional workloads or optional features.
 
 Invariant: the runs are determined by the ``Offer`` (the available options), the seed, the time limits, and the reports
 of which faults had an effect.
@@ -33,9 +33,19 @@ from dkv_harness.faults.kinds.power import KillAtInstall, PowerLoss, SlowDiskPow
 from dkv_harness.faults.kinds.process import Kill, Pause
 from dkv_harness.faults.kinds.shards import MoveSlots
 from dkv_harness.faults.plan import step_drawing
-from dkv_harness.faults.plan.drawing import QUIET_S, STRANDED_S, WARM_UP_S
+from dkv_harness.faults.plan.drawing import QUIET_S, SERVICE_FAULTS, STRANDED_S, WARM_UP_S
 from dkv_harness.faults.plan.operations import clients_for
-from dkv_harness.faults.plan.workloads import LIST_APPEND, LOCK, REGISTER, WATCH, WORKLOADS, Calls, Turn, Workload
+from dkv_harness.faults.plan.workloads import (
+    LIST_APPEND,
+    LOCK,
+    REGISTER,
+    SERVICE,
+    WATCH,
+    WORKLOADS,
+    Calls,
+    Turn,
+    Workload,
+)
 from dkv_harness.runtime.conditions_text import conditions_in
 
 T = TypeVar("T")
@@ -132,8 +142,8 @@ because a snapshot from the leader would replace, and so hide, data that a node 
 EPISODES_RUN_S = 47.0
 """The length of a run that consists of episodes (steps that interrupt Raft activities).
 
-Every third run is of this type. It lasts about as long as the other two runs together, including their starts and final
-checks. If it were longer, a budget of ten minutes would be too short to run every workload.
+It lasts about as long as two other runs together, including their starts and final checks.
+If it were longer, a budget of ten minutes would be too short to run every workload.
 """
 EPISODE_NODES = (3, 3, 3, 3, 5)
 """The cluster sizes for runs that consist of episodes. All are odd.
@@ -141,6 +151,8 @@ EPISODE_NODES = (3, 3, 3, 3, 5)
 With an even number of nodes, any two minimal majorities share two nodes, so one node's mistake would be hidden by the
 other.
 """
+SERVICE_KINDS = (Kill.name, Pause.name, IsolateLeader.name)
+"""The kinds of faults for a run with services. None changes a clock, which would disable the checks of locks."""
 LEFT_OUT_EVERY = 4
 """A workload that can run alongside the main workload is left out of one in this many runs."""
 IDLE_EVERY = 4
@@ -161,19 +173,22 @@ class Focus(StrEnum):
     """Power losses with slow disks, and damage to each type of file."""
     LATENCY = "latency"
     """Long round trips, so that rounds of replication and of reads overlap."""
+    SERVICES = "services"
+    """Both Python clients are used as a service uses them. Their own links fail, and the nodes have few faults."""
 
 
 FOCUS_CYCLE = (
     *(None, None, Focus.EPISODES),
     *(None, Focus.STORAGE, Focus.EPISODES),
-    *(None, None, Focus.EPISODES),
+    *(None, None, Focus.SERVICES, Focus.SERVICES),
     *(None, Focus.LATENCY, Focus.EPISODES),
     *(None, None, Focus.EPISODES),
 )
 """The repeating sequence that gives each run of ``chaos --budget`` its ``Focus``. None means a mix of features.
 
 The sequence begins with two mixed runs, so that even a short time budget includes the workload ``owners`` and the
-faults in FIRST_KINDS.
+faults in FIRST_KINDS. The two runs with services take the time of one run of episodes, because the mixed runs are just
+enough for all workloads and most kinds of faults.
 """
 
 
@@ -271,6 +286,8 @@ class Deal:
     """
     idle_faults: tuple[str, ...] | None
     """The kinds of faults to inject during the idle phase at the end of the run, or None if there is no such phase."""
+    short_history: bool = False
+    """Whether the nodes keep so few changes for watches that mirrors must scan again."""
     focus: Focus | None = None
 
     @property
@@ -291,6 +308,7 @@ class Deal:
             "backups": self.backups,
             conditions: conditions,
             "idle phase": self.idle_faults is not None,
+            "short history": self.short_history,
             f"focus on {self.focus}": self.focus,
         }
         return ", ".join([*words, *(word for word, is_on in features.items() if is_on)])
@@ -338,6 +356,8 @@ class Dealer:
             deal = self._mixed(longest_s)
         elif focus is Focus.EPISODES:
             deal = self._with_episodes(longest_s)
+        elif focus is Focus.SERVICES:
+            deal = self._with_services(size, longest_s)
         else:
             deal = self._focused(focus, size, longest_s)
         self._deals += 1
@@ -401,6 +421,8 @@ class Dealer:
         """
         if self._offer.has_only_episodes:
             return Focus.EPISODES
+        if self._offer.workloads[0] == SERVICE.name:
+            return Focus.SERVICES
         focus = FOCUS_CYCLE[self._deals % len(FOCUS_CYCLE)]
         if focus is None or REGISTER.name not in self._offer.workloads:
             return None
@@ -410,6 +432,7 @@ class Dealer:
             Focus.EPISODES: bool(self._offer.episode_kinds(size, self.next_seed)),
             Focus.STORAGE: is_dkv and any(kind in kinds for kind in STORAGE_KINDS),
             Focus.LATENCY: is_dkv and self._fixed.round_trip_s != 0,
+            Focus.SERVICES: SERVICE.name in self._offer.workloads,
         }
         return focus if is_possible[focus] else None
 
@@ -428,6 +451,20 @@ class Dealer:
             workload=REGISTER.name if is_register else self._offer.workloads[0],
             duration_s=fixed.duration_s or min(longest_s, EPISODES_RUN_S),
             focus=Focus.EPISODES,
+        )
+
+    def _with_services(self, size: Size, longest_s: float) -> Deal:
+        """Choose a run with services. Every second one has a short history."""
+        allowed = self._offer.kinds(size, self.next_seed)
+        kinds = sorted((kind for kind in SERVICE_KINDS if kind in allowed), key=self._urgency)[:SERVICE_FAULTS]
+        short_history = self._runs[SERVICE.name] % 2 == 1
+        self._runs[SERVICE.name] += 1
+        return replace(
+            self._plain(size, kinds, self._fixed.rate or LOW_RATE),
+            workload=SERVICE.name,
+            duration_s=self._usual_s(longest_s),
+            short_history=short_history,
+            focus=Focus.SERVICES,
         )
 
     def _usual_s(self, longest_s: float, run_s: float = RUN_S) -> float:

@@ -29,6 +29,7 @@ from dkv_harness.faults.plan import operations
 from dkv_harness.faults.plan.plan import (
     BESIDE,
     DEFAULTS_EVERY,
+    HISTORY_CHANGES,
     IDLE_FAULTS,
     ROUGH_EVERY,
     SINGLE_TRIES_EVERY,
@@ -36,7 +37,7 @@ from dkv_harness.faults.plan.plan import (
     PlannedOperation,
     described,
 )
-from dkv_harness.faults.plan.workloads import LOCK, OWNERS, WATCH
+from dkv_harness.faults.plan.workloads import LOCK, OWNERS, SERVICE, WATCH
 from dkv_harness.faults.schedules.damaged_election import DamagedElection
 from dkv_harness.interfaces import Ability
 
@@ -427,6 +428,10 @@ KEEP_ENTRIES = (5, 20, 100, 1000)
 """The choices for how many entries a node keeps in its log after a checkpoint. With the fewest, any absent node needs a
 snapshot to catch up; with the most, all entries stay.
 """
+SERVICE_FAULTS = 2
+"""The number of the nodes' faults in a budget's run with services. Under all faults, few scripts finish."""
+SHORT_HISTORY_CHANGES = 500
+"""A watch history that lasts some seconds at a low rate, and that a few batches overflow."""
 
 
 def draw(
@@ -450,6 +455,7 @@ def draw(
     is_two_phase: bool = False,
     first_turns: Mapping[str, int] | None = None,
     idle_faults: Sequence[str] | None = None,
+    short_history: bool = False,
 ) -> tuple[Plan, list[PlannedOperation]]:
     """Draw the plan of a chaos run and its client operations. The same arguments always give the same result.
 
@@ -461,7 +467,7 @@ def draw(
     ``rough_callers``, every fourth client instead uses plain HTTP and breaks connections off. ``beside`` names
     additional workloads that run at the same time. With ``is_dealt``, the faults cycle through ``kinds`` (see
     ``dealt_schedule``). With ``is_two_phase``, clients get the longest timeout and a longer fault-free period at the
-    end. The last two arguments are the fields of the same names in ``dealing.Deal``.
+    end. The last three arguments are the fields of the same names in ``dealing.Deal``.
     """
     assert min(duration_s, nodes, clients, rate) > 0, (duration_s, nodes, clients, rate)
     # So that 60 and 60.0 give the same plan.
@@ -487,6 +493,8 @@ def draw(
         if is_dealt:
             faults_mix = Mix(0.0, chaos_s, (dict.fromkeys(kinds, 1.0),))
             faults = dealt_schedule(for_faults, kinds, cluster, chaos_s, fixed, lasting_s, first_turns)
+            if workload == SERVICE.name:
+                faults = faults[:SERVICE_FAULTS]
         else:
             faults_mix = draw_mix(for_faults, kinds, chaos_s)
             faults = schedule(for_faults, faults_mix, cluster, chaos_s, fixed, lasting_s)
@@ -501,6 +509,7 @@ def draw(
     pace |= {DEFAULTS_EVERY: 3} if default_clients else {}
     pace |= {ROUGH_EVERY: 4} if rough_callers else {}
     pace |= {BESIDE: list(beside)} if beside else {}
+    pace |= {HISTORY_CHANGES: SHORT_HISTORY_CHANGES} if short_history else {}
     if idle_faults is not None:
         pace[IDLE_FAULTS] = list(idle_faults)
     if OWNERS.name in (workload, *beside) and workload != LOCK.name:  # A lock's requests always have ids.

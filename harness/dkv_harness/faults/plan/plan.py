@@ -40,6 +40,11 @@ IDLE_FAULTS = "idle_faults"
 
 Its value lists the kinds of faults that are injected into the leader during that phase.
 """
+HISTORY_CHANGES = "history_changes"
+"""The key in ``Plan.mix`` that is present if the nodes should keep only so many changes for watches.
+
+It is dkv's setting of that name. It is not in ``Plan.settings``, since a replay may use nodes that lack it.
+"""
 EPISODES = "episodes"
 """The key under which ``Plan.mix`` stores a run's ``Episodes`` (steps that interrupt Raft activities).
 

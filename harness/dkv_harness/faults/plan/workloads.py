@@ -57,6 +57,8 @@ class Turn(Enum):
     """
     BESIDE_ALL = auto()
     """The workload can run alongside any main workload."""
+    FOCUSED = auto()
+    """The workload gets runs with few faults, because under many it seldom finishes."""
 
 
 _ON_REGISTERS = {"read": (0.3, 0.6), "write": (0.2, 0.5), "cas": (0.1, 0.4), "delete": (0.02, 0.1)}
@@ -193,11 +195,14 @@ COUNT = Workload(
 OWNERS = Workload(
     "owners", "register, beside clients that check the manual's promises", check="owners", turn=Turn.BESIDE_ALL
 )
+SERVICE = Workload(
+    "service", "register, beside services whose links to the nodes fail", check="services", turn=Turn.FOCUSED
+)
 
 WORKLOADS: Mapping[str, Workload] = {
     workload.name: workload
     for workload in (
         *(REGISTER, WRITE, APPEND, SET, COUNTER, INCR, TXN, BANK, LIST_APPEND, STORE),
-        *(WATCH, LOCK, CLIENT, PIPELINE, COUNT, OWNERS),
+        *(WATCH, LOCK, CLIENT, PIPELINE, COUNT, OWNERS, SERVICE),
     )
 }

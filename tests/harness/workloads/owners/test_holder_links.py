@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from dkv_harness.workloads.owners.workload import cast_for
+from dkv_harness.workloads.owners.scripted import cast_for
 
 from dkv.client import AsyncClient
 

@@ -64,6 +64,10 @@ class EitherClient:
             taken.append(item)
         return taken
 
+    async def next_event(self, watch: Any) -> Any:
+        """Return a watch's next event, or None at its end. A blocking watch waits in a thread of its own."""
+        return await (asyncio.to_thread(next, watch, None) if self._blocks else anext(watch, None))
+
     def watching(self, **options: Any) -> AbstractAsyncContextManager[Any]:
         """Open and enter a watch. ``Client.watch`` connects at once, so it must not be called in the event loop."""
         open_watch = partial(self.api.watch, **options)

@@ -18,13 +18,15 @@ from dkv.client.requests.protocol import Request
 from dkv_harness.cluster.applications.links import Links
 from dkv_harness.workloads.owners.caller import TIMEOUT_S
 from dkv_harness.workloads.owners.model.lifetime import LATE_S, ROUNDING_S, Lifetime
-from dkv_harness.workloads.owners.model.promises import Promise
+from dkv_harness.workloads.owners.model.promises import AnyPromise, Promise
 from dkv_harness.workloads.owners.scripts.either_client import EitherClient
 from dkv_harness.workloads.owners.session import Session
 from dkv_harness.workloads.owners.wire import Response, request
 
 ANSWERS = frozenset({200, 304, 400, 401, 403, 404, 409, 412, 421, 422})
 """The HTTP statuses that are an answer to the request itself, and not a sign of an unhealthy cluster."""
+PROXIED = "the client"
+"""The name of the application whose links a ``Cast`` can break."""
 ATTEMPTS_MAX = 20
 POLL_S = 0.15
 """A refused request is retried at this interval, up to ATTEMPTS_MAX attempts. Together they last longer than an
@@ -54,7 +56,7 @@ class Cast:
     proxied: Callable[[type[Client | AsyncClient], str], AbstractAsyncContextManager[tuple[EitherClient, Links]]]
     """Opens a client of the given class that reaches all nodes through proxy links of its own, which can be cut.
 
-    The client sends its first request to the named node.
+    The named node is the first of the client's addresses.
     """
     fencing_token: int = 0
 
@@ -132,10 +134,10 @@ class Script:
         """
         self.rely_on_time(self._valid_until_s)
 
-    def expect(self, promise: Promise, what: str, found: object, right: object) -> None:
+    def expect(self, promise: AnyPromise, what: str, found: object, right: object) -> None:
         self.expect_that(promise, found == right, f"{what} is {found!r:.300} and not {right!r:.300}")
 
-    def expect_that(self, promise: Promise, holds: object, otherwise: str) -> None:
+    def expect_that(self, promise: AnyPromise, holds: object, otherwise: str) -> None:
         if self.clock() >= self._valid_until_s:
             raise Inconclusive
         self.shared.tally.expect(promise, holds, "{}", otherwise)
