@@ -6,6 +6,7 @@ import sys
 from collections.abc import Callable, Iterator
 from unittest import mock
 
+from dkv.api.routes.txn import TxnRoutes
 from dkv.errors import DkvError
 from dkv.kv import transactions
 from dkv.kv.commands import Command, Op, Result, Row
@@ -23,6 +24,7 @@ GoOn = Callable[[GroupStore, Read], None]
 Transact = Callable[[KeyValue, Command], Result]
 TakeServed = Callable[[Readers, int], list[tuple[Ticket, int]]]
 
+LEADS = "(view := queue.view()).leader is not None and view.leader.id == view.node"
 JOINED_INDEX = 30
 """Of the log by which a new cluster is complete: a node that reads too soon does not find itself among its members."""
 
@@ -94,6 +96,12 @@ def _comparing_late(transact: Transact) -> Transact:
 
 
 READS = (
+    Mutant(
+        "deposed-leader-answers-transactions",
+        "A transaction that only reads returns old values from a leader that was paused or cut off.",
+        (edit(TxnRoutes, "_read", ("Level.LINEARIZABLE", f"Level.WEAK if {LEADS} else Level.LINEARIZABLE")),),
+        faults="pause,partition",
+    ),
     Mutant(
         "stale-leader-read",
         "A leader answers linearizable reads from its own state without asking anybody: one that was deposed and does "

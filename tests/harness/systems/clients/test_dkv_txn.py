@@ -4,9 +4,10 @@ from unittest.mock import AsyncMock
 
 import pytest
 from dkv_harness.interfaces import Mismatch, Version
+from dkv_harness.systems.clients.dkv_client import DkvClient
 from dkv_harness.systems.clients.dkv_txn import TxnClient
 
-from dkv.client import Answer, Item, TxnResult
+from dkv.client import Answer, Item, Row, TxnResult
 from dkv.client.requests.txn import Txn
 from dkv.errors import AnswerLost
 
@@ -33,6 +34,17 @@ class FakeClient:
             return TxnResult(self.succeeds, [Answer("v", 9)] * 3)
 
         return Txn(send)
+
+
+@pytest.mark.parametrize(("is_varied", "transactions"), [(False, 0), (True, 2)])
+async def test_a_plain_register_is_read_in_transactions_only_on_request(is_varied, transactions):
+    made = DkvClient(["127.0.0.1:1"], 1.0, str)
+    made._client = FakeClient()
+    made._client.get_row = AsyncMock(return_value=Row("v", 9))
+    if is_varied:
+        made.vary_reads()
+    assert [await made.read("k") for _ in range(6)] == [Version("v", 9)] * 6
+    assert len(made._client.sent) == transactions
 
 
 def client(*values, **more):
