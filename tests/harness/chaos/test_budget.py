@@ -155,6 +155,7 @@ def test_a_ten_minute_budget_covers_every_workload_and_varies_the_clusters(machi
     assert 1 / 3 < len(with_owners) / len(machine.plans) < 2 / 3
     assert all(plan.tries_once(1) == (plan.workload != "lock") for plan in with_owners)
     assert {IDLE_FAULTS in plan.mix for plan in machine.plans} == {True, False}
+    assert any("kill-all" in plan.mix.get(IDLE_FAULTS, ()) for plan in machine.plans)
     assert {ROUGH_EVERY in plan.mix for plan in machine.plans} == {True, False}
     for option in ("tls", "tokens", "layout", "production", "round_trip_s", "flush_s"):
         assert len({getattr(setting.cluster, option) for setting in machine.settings}) > 1

@@ -30,7 +30,7 @@ from dkv_harness.faults.kinds.corruption import CHECKPOINT, PREFERRED_FILES, Cut
 from dkv_harness.faults.kinds.membership import Add, Leave
 from dkv_harness.faults.kinds.partitions import IsolateFollower, IsolateLeader
 from dkv_harness.faults.kinds.power import KillAtInstall, PowerLoss, SlowDiskPowerLoss
-from dkv_harness.faults.kinds.process import Kill, Pause
+from dkv_harness.faults.kinds.process import Kill, KillAll, Pause
 from dkv_harness.faults.kinds.shards import MoveSlots
 from dkv_harness.faults.plan import step_drawing
 from dkv_harness.faults.plan.drawing import QUIET_S, SERVICE_FAULTS, STRANDED_S, WARM_UP_S
@@ -328,6 +328,8 @@ class Dealer:
         self._runs = Counter[str]()
         """For each workload, the number of runs for which it was chosen."""
         self._deals = 0
+        self._idle_phases = 0
+        """The number of idle phases with faults. The first, and every second one from there, restarts all nodes."""
         self._shared: set[str] = set()
         """The workloads that have already been run as an additional workload, alongside a run's main workload."""
         self._fired = Counter[str]()
@@ -561,9 +563,11 @@ class Dealer:
         if not self._offer.is_dkv or not self._once_in(IDLE_EVERY, f"idle {size.is_sharded}"):
             return None
         # A sharded cluster places its leaders by itself, and would undo the phase's transfer.
-        if size.is_sharded or IsolateLeader.name not in self._offer.kinds(size, self.next_seed):
+        if size.is_sharded:
             return ()
-        return (IsolateLeader.name,)
+        self._idle_phases += 1
+        wanted = (IsolateLeader.name, KillAll.name) if self._idle_phases % 2 else (IsolateLeader.name,)
+        return tuple(kind for kind in wanted if kind in self._offer.kinds(size, self.next_seed))
 
     def slower(self, deal: Deal, in_doubt: Collection[str]) -> Deal:
         """Return a copy of the run configuration ``deal`` with less load, for retrying a run that got no verdict.

@@ -38,7 +38,7 @@ BESIDE = "workloads_beside"
 IDLE_FAULTS = "idle_faults"
 """The key in ``Plan.mix`` that is present if the run ends with an idle phase.
 
-Its value lists the kinds of faults that are injected into the leader during that phase.
+Its value lists the kinds of faults that are injected during that phase.
 """
 HISTORY_CHANGES = "history_changes"
 """The key in ``Plan.mix`` that is present if the nodes should keep only so many changes for watches.
