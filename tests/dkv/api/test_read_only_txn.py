@@ -42,6 +42,13 @@ async def test_a_read_only_transaction_is_answered_correctly_without_a_log_entry
             assert (read.status, read.body) == (logged.status, logged.body)
 
 
+async def test_a_leader_confirms_its_leadership_before_it_answers_a_read_only_transaction(start_edge, inside):
+    async with start_edge(await at_latest_level(inside)) as edge:
+        rounds = inside.replica.rounds
+        assert (await edge.ask("POST", "/v1/txn", {"then": gets("a")})).status == 200
+        assert inside.replica.rounds == rounds + 1
+
+
 async def test_a_retry_with_an_id_gets_the_original_response(start_edge, inside):
     async with start_edge(await at_latest_level(inside)) as edge:
         body = {"compare": [{"key": "a", "exists": False}], "then": gets("a")}

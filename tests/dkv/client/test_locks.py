@@ -246,6 +246,24 @@ def test_a_lock_is_renewed_every_third_of_its_ttl_and_a_loss_is_reported(node, h
     assert renewed_at == {first_renewal_at, second_renewal_at}
 
 
+def test_on_lost_is_called_when_the_ttl_ends_although_no_node_confirms_the_loss(node, hold, clock, monkeypatch):
+    monkeypatch.setattr("dkv.client.locking.renewals.CLOCK_POLL_S", 0.01)
+    no_leader = Answer(503, {"error": "No leader.", "code": "NO_LEADER", "outcome": "not_applied", "retryable": True})
+    told = threading.Event()
+
+    def answer(request):
+        return no_leader if "token=7" in request.path else Answer(body=GONE if request.method == "DELETE" else HELD)
+
+    node.answer = answer
+
+    def body(lock: Any) -> None:
+        clock.time += HELD["ttl"]
+        assert told.wait(30)
+
+    with pytest.raises(LockLost):
+        hold(body, ttl=HELD["ttl"], on_lost=told.set)
+
+
 def test_a_with_block_whose_lock_was_revoked_raises_lock_lost_on_exit(node: Any, clock: Clock) -> None:
     async def work() -> None:
         async with AsyncClient(node.address) as client, client.lock("jobs", ttl=10):
