@@ -48,7 +48,8 @@ async def calls(script: Script) -> None:
         if values:  # In a slow cluster, the watch may time out first.
             expect("what a watch told", values, ["one", "two"][: len(values)])
     expect("a new counter", await call(api.incr, number, 5), 5)
-    answers = await call(api.batch, [Incr(number, -2), Get(data), Delete(text)])
+    get_bytes = Get(data) | {"encoding": "base64"}  # A batch that writes cannot be repeated to get bytes.
+    answers = await call(api.batch, [Incr(number, -2), get_bytes, Delete(text)])
     for answer in answers:
         if isinstance(answer, DkvError):
             raise answer
