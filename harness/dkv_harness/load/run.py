@@ -166,4 +166,5 @@ def install() -> None:
     listeners.add_last(events.init, _after_init)
     http_clients.install()
     user_classes.install(_give_host)
+    parts.wrap(locust.env, "filter_tasks_by_tags", choices.filter_tasks)
     runners.install(hear_briefings)

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from argparse import Namespace
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import PurePath
 from typing import Any
 
-from locust import LoadTestShape, tag
+from locust import LoadTestShape
 from locust.env import Environment
 from locust.runners import WorkerRunner
 
@@ -161,7 +161,7 @@ def _is_named(user: Any, options: Namespace) -> bool:
 def drop_idle_users(environment: Environment, options: Namespace) -> None:
     """Remove the user classes that have no task left after Locust's tag filters. Such users would fail when started.
 
-    A fleet that was selected by name stays, since its load does not come from tasks.
+    A fleet's load does not come from tasks. So only ``--tags`` removes one, and not if it was selected by name.
 
     Raises ValueError if that removes every class and one of them was dkv's. If none was dkv's, Locust prints its own
     error.
@@ -174,7 +174,7 @@ def drop_idle_users(environment: Environment, options: Namespace) -> None:
         tags: set[str] = getattr(task, "locust_tag_set", set())
         return hasattr(task, "tasks") or (bool(tags & wanted or not wanted) and not tags & unwanted)
 
-    busy = [user for user in environment.user_classes if any(map(stays, user.tasks))]
+    busy = [user for user in environment.user_classes if any(map(stays, user.tasks)) or (is_fleet(user) and not wanted)]
     if not busy and any(map(is_ours, environment.user_classes)):
         raise ValueError(
             "no task matches the tags. The tags are read, write, get, set and delete. With the user class WideUser "
@@ -184,6 +184,16 @@ def drop_idle_users(environment: Environment, options: Namespace) -> None:
         user for user in environment.user_classes if user in busy or (is_fleet(user) and _is_named(user, options))
     ]
     environment.user_classes[:] = staying or environment.user_classes
-    for user in environment.user_classes:
-        if is_fleet(user) and user not in busy:  # Otherwise Locust would warn that its users will fail.
-            user.tasks = [tag(*wanted)(lambda _: None) if wanted else idle]
+
+
+def filter_tasks(inner: Callable[..., None], user: Any, tags: set[str] | None, exclude_tags: set[str] | None) -> None:
+    """Wrap Locust's tag filter, so that it leaves a fleet the task ``idle`` and does not warn that its users will fail.
+
+    This cannot be done at ``init``, because a worker learns the tags only with its first users.
+    """
+    if not is_fleet(user):
+        inner(user, tags, exclude_tags)
+        return
+    user.tasks = [*user.tasks, idle]
+    inner(user, tags, exclude_tags, checked={idle: True})
+    user.tasks = [task for task in user.tasks if task is not idle] or [idle]

@@ -20,6 +20,7 @@ NEWEST = "2.49.0"
 """The oldest and the newest version of Locust with which dkv was tested."""
 PARTS = {
     "locust.log": ("unhandled_greenlet_exception",),
+    "locust.env": ("filter_tasks_by_tags",),
     "locust:User": ("start", "run", "on_start"),
     "locust:TaskSet": ("run", "wait", "on_stop"),
     "locust.argument_parser:LocustArgumentParser": ("_actions",),

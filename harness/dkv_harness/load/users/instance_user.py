@@ -8,7 +8,6 @@ from __future__ import annotations
 from typing import Any
 
 from locust import User, constant
-from locust.env import Environment
 from locust.exception import StopUser
 
 from dkv.client import Client
@@ -62,11 +61,6 @@ class InstanceUser(User):
         """Give a class without tasks the task ``idle``. Inherited, it would take turns from a class's own tasks."""
         super().__init_subclass__(**options)
         cls.tasks = [task for task in cls.tasks if task is not idle] or [idle]
-
-    def __init__(self, environment: Environment) -> None:
-        super().__init__(environment)
-        if not self.tasks:  # Locust has filtered them by tags, but an instance works in the background.
-            self.tasks = [idle]
 
     def on_start(self) -> None:
         run = run_of(self.environment)
