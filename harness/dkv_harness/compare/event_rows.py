@@ -75,17 +75,18 @@ def of_stalls_by_name(a: Recording, b: Recording) -> Iterator[ComparedRow]:
     for number, (before, after) in enumerate(zip(a.results[0].events, b.results[0].events, strict=False), 1):
         stalls_ms = before.stalls_by_name_ms, after.stalls_by_name_ms
         for name in stalls_by_name.shown_names(stalls_ms) if before.command == after.command else ():
-            if name in stalls_ms[0] and name in stalls_ms[1]:
+            a_ms = stalls_by_name.stall_ms(stalls_ms[0], name, has_fleet=a.results[0].has_fleet)
+            b_ms = stalls_by_name.stall_ms(stalls_ms[1], name, has_fleet=b.results[0].has_fleet)
+            if a_ms is not None and b_ms is not None:
                 what = f"event {number}, {before.command}: {name}"
-                values = stalls_ms[0][name], stalls_ms[1][name]
                 yield ComparedRow(
                     kind=RowKind.EVENT,
                     column=STALL.key,
                     what=what,
                     system="",
                     unit="ms stall",
-                    a=values[0],
-                    b=values[1],
+                    a=a_ms,
+                    b=b_ms,
                     verdict=Change.SHOWN,
                     name=name,
                 )

@@ -150,8 +150,10 @@ class Row:
     def stall_spread(self, number: int, name: str) -> Spread | None:
         """Return the median and range over the rounds of one request name's stall in window ``number``."""
         by_name_ms = [window.stalls_by_name_ms for window in self.windows(number)]
-        stalls_ms = [each[name] for each in by_name_ms if name in each]
-        return statistics.spread(stalls_ms) if stalls_ms else None
+        has_fleet = any(run.has_fleet for run in self.rounds)
+        stalls_ms = [stalls_by_name.stall_ms(each, name, has_fleet=has_fleet) for each in by_name_ms]
+        known_ms = [ms for ms in stalls_ms if ms is not None]
+        return statistics.spread(known_ms) if known_ms else None
 
     def of_name(self, name: str) -> list[Requests]:
         """Return each round's requests of one name."""

@@ -146,6 +146,11 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
     """The quiet window before the listed events, if there are any."""
     terms: dict[str, bool] = {}
     """Whether each term of the requirement held."""
+
+    @property
+    def has_fleet(self) -> bool:
+        return bool(self.load and self.load.observed.fleets)
+
     failure_messages: tuple[FailureMessage, ...] = ()
     broken_guarantees: tuple[str, ...] = ()
     """The reasons in ``missed`` that are a broken guarantee, or a history that is not linearizable."""

@@ -14,9 +14,10 @@ from statistics import median
 from typing import Any
 
 from dkv.notation import counted
-from dkv_harness.results import wording
+from dkv_harness.results import fleet_rows, wording
 from dkv_harness.results.event_result import STORED_COLUMNS, EventResult, KindCost
 from dkv_harness.results.plots import Strip
+from dkv_harness.results.request_log import Route
 from dkv_harness.results.statistics import Spread
 
 STALLS: dict[str, Callable[[Spread], float]] = {
@@ -49,13 +50,21 @@ def _summary(rows: Sequence[EventResult]) -> EventResult:
         failed_later=sum(row.failed_later for row in rows),
         writes=_kind_summary([row.writes for row in rows if row.writes]),
         reads=_kind_summary([row.reads for row in rows if row.reads]),
-        stalls_ms={route: median(row.stalls_ms[route] for row in rows if route in row.stalls_ms) for route in routes},
+        stalls_ms={route: _median_stall_ms(route, rows) for route in routes},
         error=next((row.error for row in rows if row.error), ""),
         held=sum(row.held for row in rows),
         is_incomplete=any(row.is_incomplete for row in rows),
         is_unfinished=any(row.is_unfinished for row in rows),
         repetitions=tuple(rows),
     )
+
+
+def _median_stall_ms(route: Route, rows: Sequence[EventResult]) -> float:
+    """A fleet's row of losses stalled for 0 ms where it is absent. Another route was just not measured there."""
+    name, method = route
+    if method == fleet_rows.METHOD and name in fleet_rows.OF_LOSSES:
+        return median(row.stalls_ms.get(route, 0) for row in rows if row.stalls_ms)
+    return median(row.stalls_ms[route] for row in rows if route in row.stalls_ms)
 
 
 def _kind_summary(kinds: Sequence[KindCost]) -> KindCost | None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
-from dkv_harness.results import wording
+from dkv_harness.results import fleet_rows, wording
 from dkv_harness.results.event_result import EventResult
 from dkv_harness.results.event_table import TITLE_MAX
 from dkv_harness.results.request_log import title_of
@@ -30,6 +30,12 @@ def of_rows(rows: Sequence[EventResult]) -> list[dict[str, float]]:
     """Return each row's stalls in ms, keyed by request title. The same route has the same title in all rows."""
     routes = {route for row in rows for route in row.stalls_ms if route[0]}
     return [{title_of(route, routes): ms for route, ms in row.stalls_ms.items() if route in routes} for row in rows]
+
+
+def stall_ms(by_name_ms: Mapping[str, float], title: str, *, has_fleet: bool) -> float | None:
+    """Return one title's stall in a row, or None if it was not measured. A fleet that lost nothing stalled for 0 ms."""
+    is_of_losses = has_fleet and title.removeprefix(f"{fleet_rows.METHOD} ") in fleet_rows.OF_LOSSES
+    return by_name_ms.get(title, 0 if by_name_ms and is_of_losses else None)
 
 
 def shown_names(rows: Iterable[Mapping[str, float]]) -> list[str]:

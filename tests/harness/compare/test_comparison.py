@@ -16,6 +16,7 @@ from dkv_harness.compare.formatting import text
 from dkv_harness.compare.rows import Comparison
 from dkv_harness.results.changes import Change, Thresholds
 from dkv_harness.results.event_result import EventResult, EventWindow
+from dkv_harness.results.load_record import LoadRecord, Observed
 from dkv_harness.results.measurements import Figure, Loop, Sample
 from dkv_harness.results.record import Affects, Caveat, Requests, Result
 from dkv_harness.results.recording import Recording
@@ -127,6 +128,19 @@ def test_stall_times_per_request_name_are_not_judged_between_two_different_syste
     found = compare(run_of("dkv"), run_of("etcd", Caveat("the machine was busy", (Affects.EVENTS,))), Random(1))
     rows = [(row.name, row.verdict, row.warned) for row in found.rows if row.what.startswith("event 1")]
     assert rows == [("flag", Change.REDEFINED, ("B",)), ("write", Change.REDEFINED, ("B",))]
+
+
+def test_a_lock_that_only_one_fleet_lost_is_compared_with_a_stall_of_zero() -> None:
+    def run_of(system: str, **stalls_ms: float) -> Recording:
+        event = EventResult(EventWindow("kill leader"), stalls_ms={(key, ""): ms for key, ms in stalls_ms.items()})
+        result = Result(
+            duration_s=5, all=Requests(), events=(event,), load=LoadRecord(observed=Observed(fleets={"FleetUser": ""}))
+        )
+        return replace(run(system, tuple(each for each in BASE if each.system == system)), results=(result,))
+
+    found = compare(run_of("dkv", flag=30), run_of("etcd", flag=30, lock=900), Random(1))
+    assert [(row.a, row.b) for row in found.rows if row.name == "lock"] == [(0, 900)]
+    assert "lock" in formatting.text(found)
 
 
 def test_two_rounds_are_too_few_for_a_verdict() -> None:

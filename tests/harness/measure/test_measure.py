@@ -470,6 +470,16 @@ def rounds_with_stalls(*stalls_ms):
     return [round_of(2000, events=(EventResult(EventWindow("kill leader"), stall_ms),)) for stall_ms in stalls_ms]
 
 
+@pytest.mark.parametrize(("fleets", "median_ms"), [({"FleetUser": ""}, 0), ({}, 900)])
+def test_a_round_in_which_a_fleet_lost_no_lock_counts_with_a_stall_of_zero(fleets, median_ms):
+    flag = {("flag", ""): 10}
+    events = [EventResult(EventWindow("kill leader"), stalls_ms=ms) for ms in (flag, flag | {("lock", ""): 900}, flag)]
+    rounds = [round_of(2000, events=(event,), load=LoadRecord(observed=Observed(fleets=fleets))) for event in events]
+    assert (
+        Row(None, {f"round {n}": each for n, each in enumerate(rounds, 1)}).stall_spread(1, "lock").median == median_ms
+    )
+
+
 USUAL = rounds_of(2, 2, 2)
 
 

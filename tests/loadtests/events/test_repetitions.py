@@ -13,6 +13,7 @@ from dkv_harness.load.pages import page, results
 from dkv_harness.load.verdict.failures import Disturbances
 from dkv_harness.load.verdict.judging import Happened, judge
 from dkv_harness.results import recording, repetitions
+from dkv_harness.results.event_result import EventResult, EventWindow
 from dkv_harness.results.kept_events import kept_rows
 from dkv_harness.results.measurements import EventList
 
@@ -56,8 +57,20 @@ def played(stalls_s=STALLS_S, required="", failing=()):
         (CRASHES, 0, "expected a number from 1"),
         (CRASHES, 1001, "at most 1,000 times"),
         ("kill leader; at 9s start all", 2, "only the first event may have a time"),
-        ("kill leader", 2, "add `start`"),
-        ("pause follower; heal", 2, "add `resume`"),
+        ("kill leader", 2, "add `start all`"),
+        ("kill leader; start n1", 2, "add `start all`"),
+        ("kill leader; start leader", 2, "add `start all`"),
+        ("kill leader; restart follower", 2, "add `start all`"),
+        ("kill n1; start n2", 2, "add `start all`"),
+        ("stop n1,n2; start n1", 2, "add `start all`"),
+        ("kill leader; stop follower; start any", 2, "'stop follower' would leave"),
+        ("kill majority; start any", 2, "add `start all`"),
+        ("pause follower; heal", 2, "add `resume all`"),
+        ("pause leader; start all", 2, "add `resume all`"),
+        ("pause leader; resume n1", 2, "add `resume all`"),
+        ("pause leader; kill any; start all", 2, "add `resume all`"),
+        ("pause n1; kill n1", 2, "add `start all`"),
+        ("isolate leader; heal n1 n2", 2, "add `heal`"),
         ("add; leave follower; leave leader", 2, "would shrink each time"),
         ("add; leave minority", 2, "would shrink each time"),
         ("add; leave n1", 2, "n1 can leave the cluster only once"),
@@ -72,6 +85,25 @@ def test_a_list_that_cannot_be_repeated_is_refused(events, repeat, refusal):
 def test_the_named_lists_can_be_repeated(events):
     plan = plan_of(events, 3)
     assert len(plan.schedule) == 3 * len(plan.events)
+
+
+@pytest.mark.parametrize(
+    "events",
+    [
+        "kill n1,n2; start n2; restart n1",
+        "kill leader; start any",
+        "kill n1; start follower",
+        "stop minority; start minority",
+        "kill leader; restart all",
+        "kill leader; roll",
+        "pause leader; resume any",
+        "pause leader; kill all; start all",
+        "pause n1; restart n1",
+        "isolate leader; heal",
+    ],
+)
+def test_a_list_that_brings_its_nodes_back_can_be_repeated(events):
+    assert plan_of(events, 2).schedule[-1].repetition == 2
 
 
 def test_the_time_of_the_first_event_applies_once():
@@ -111,6 +143,17 @@ def test_a_requirement_must_hold_in_every_repetition(required, finding):
     assert [each.held for each in verdict.findings] == [False, True]
     assert finding in verdict.missed[0]
     assert not verdict.result.events[0].terms[required].held
+
+
+def test_a_repetition_in_which_a_fleet_lost_nothing_counts_with_a_stall_of_zero():
+    flag = {("flag", "FLEET"): 10}
+    rare = {("lock", "FLEET"): 900, ("registration", "FLEET"): 800, ("lock", "GET"): 700}
+    rows = [
+        EventResult(EventWindow("kill leader", number=1, repetition=repetition), stalls_ms=stalls_ms)
+        for repetition, stalls_ms in enumerate([flag, flag | rare, flag], 1)
+    ]
+    (summary,) = repetitions.summarised(rows)
+    assert summary.stalls_by_name_ms == {"flag": 10, "FLEET lock": 0, "registration": 0, "GET lock": 700}
 
 
 def test_a_requirement_names_an_event_of_the_list_and_no_repetition():
