@@ -49,8 +49,9 @@ def compare(
     throughput, failures, latency and limit, and also by each request name. Two curves are compared value by value.
 
     Three or more load tests, oldest first, are a history. The last is judged against the median of the earlier ones
-    with the same settings, and must also be worse than each of them. Tests that failed, were disturbed or were
-    regressions do not count. To accept a new level, create an empty file named "accepted" in that test's directory.
+    with the same settings, and must also be worse than each of the latest five. Tests that failed, were disturbed or
+    were regressions do not count. To accept a new level, create an empty file named "accepted" in that test's
+    directory.
 
     The exit code is 2 if the settings differ, if nothing could be judged, or if an event or a limit that both runs
     have could not be. It is also 2 if a result of all requests is worse by a fifth, or by --tolerance, but
