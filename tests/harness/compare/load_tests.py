@@ -79,3 +79,7 @@ def keep(path: Path, run: Recording) -> str:
         files.events(run.events)
     (path / recording.RESULT).write_bytes(recording.encode_result(run.results[0]))
     return str(path)
+
+
+def kept(folder, *latencies_ms):
+    return [keep(folder / f"night-{number:02}", load_test(ms)) for number, ms in enumerate(latencies_ms, 1)]

@@ -16,7 +16,7 @@ from dkv_harness.results.kept_events import EventRow
 from dkv_harness.results.measurements import HIGHEST_RATE, Figure
 from dkv_harness.results.record import Limit
 
-from tests.harness.compare.load_tests import BROKEN, BUSY_GENERATOR, BUSY_MACHINE, FAILED, keep, kill, load_test
+from tests.harness.compare.load_tests import BROKEN, BUSY_GENERATOR, BUSY_MACHINE, FAILED, keep, kept, kill, load_test
 
 
 @pytest.fixture(autouse=True)
@@ -186,10 +186,6 @@ def test_the_trend_charts_mark_regressions_and_omit_runs_with_different_settings
 
 def compare(*words):
     return CliRunner().invoke(verbs, ["compare", *map(str, words)])
-
-
-def kept(folder, *latencies_ms):
-    return [keep(folder / f"night-{number:02}", load_test(ms)) for number, ms in enumerate(latencies_ms, 1)]
 
 
 def test_the_compare_command_prints_a_row_for_each_run_and_marks_an_accepted_run(tmp_path):

@@ -9,8 +9,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.harness.compare.load_tests import BUSY_MACHINE, keep, load_test
-from tests.harness.compare.test_history import kept
+from tests.harness.compare.load_tests import BUSY_MACHINE, keep, kept, load_test
 from tests.paths import ROOT
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(shutil.which("jq") is None, reason="jq is not installed")]
