@@ -328,6 +328,7 @@ CLUSTER: Final[Mapping[str, OperationDoc]] = {
                         "last_move": None,
                     }
                 ],
+                "moves_saved": True,
                 "others": [],
                 "voters": ["n1", "n2", "n3"],
                 "can_lose": 1,
