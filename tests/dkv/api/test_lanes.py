@@ -339,3 +339,22 @@ async def test_a_probe_leaves_its_connection_fast_and_open_unless_the_node_is_ne
         writer.close()
     assert head.startswith(b"HTTP/1.1 200")
     assert (b"Keep-Alive: pipeline=" in head, b"Connection: close" in head) == (is_kept, not is_kept)
+
+
+async def test_idle_connections_that_last_sent_a_probe_are_closed_to_make_room_for_clients(start_edge: Any) -> None:
+    async def ask(path: str) -> tuple[asyncio.StreamReader, bytes]:
+        reader, writer = await asyncio.open_connection("127.0.0.1", edge.port)
+        writers.append(writer)
+        writer.write(request("GET", path, b"", "Connection: keep-alive", "Keep-Alive: pipeline"))
+        return reader, await reader.readuntil(b"\r\n\r\n")
+
+    writers: list[asyncio.StreamWriter] = []
+    async with start_edge(limits=Limits(connections_max=8)) as edge, asyncio.timeout(GENEROUS_S):
+        probers = [await ask("/livez") for _ in range(5)]
+        heads = [(await ask("/v1/kv/absent"))[1] for _ in range(8)]
+        for reader, _ in probers:
+            await reader.read()
+        for writer in writers:
+            writer.close()
+    assert not any(b"Connection: close" in head for _, head in probers)
+    assert [head.split()[1] for head in heads] == [b"404"] * 8
