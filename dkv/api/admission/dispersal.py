@@ -69,6 +69,8 @@ class Dispersal:
         self._is_worthwhile = is_worthwhile
         self.link_ages_s: Callable[[], Mapping[str, float]] = dict
         """Returns the age of this node's link to each other voter that is connected, by that voter's REST address."""
+        self.can_leave: Callable[[], bool] = lambda: True
+        """Returns whether the leader is likely to accept this node's leave. If not, the watches are to stay."""
 
     @property
     def is_running(self) -> bool:

@@ -69,6 +69,19 @@ def test_a_node_that_stops_on_purpose_serves_its_remaining_watchers_while_it_end
     assert node.wait() == 0
 
 
+def test_a_leave_that_is_refused_ends_no_watch(start):
+    nodes = cluster(start, 3)
+    leader = leading(nodes)
+    node, other = (each for each in nodes if each is not leader)
+    other.child.kill()
+    other.wait()
+    with urlopen(f"http://{node.ready['rest']}/v1/watch?key=flag", timeout=PATIENCE_S) as stream:
+        assert node.ask("POST", "/leave").status == 409
+        with Client(rest(leader), PATIENCE_S) as client:
+            client.set("flag", "<after>")
+        assert any(b"<after>" in line for line in stream)
+
+
 def test_a_removed_node_ends_all_its_watches_at_once(start):
     nodes = cluster(start, 3)
     leader = leading(nodes)
