@@ -20,6 +20,7 @@ from dkv.client.requests.protocol import Reply
 from dkv.client.requests.steps import Raise, Wait
 from dkv.client.transport.dialling import dial
 from dkv.client.watches.watching import (
+    ADVISED_S,
     AWAY_S,
     BLOCK_BYTES_MAX,
     REPLACED_S,
@@ -135,6 +136,21 @@ def test_a_watch_raises_unreachable_after_retrying_for_a_limited_time() -> None:
         assert isinstance(step.error, Unreachable)
         assert patience_s <= now - began < patience_s + 5.0
     assert steps < 2000, "with pauses between"
+
+
+def test_a_watch_goes_to_the_node_that_it_was_sent_to_but_leaves_it_soon_if_it_hangs() -> None:
+    watch = watching("a:1", "b:2", "c:3", token="t0")
+    first = watch.next_step(0.0)
+    advised = min({"a:1", "b:2", "c:3"} - {first.node})
+    watch.opened(0.0)
+    watch.broke("it stops", 60.0, next_node=advised)
+    second = watch.next_step(60.0)
+    assert (second.node, second.timeout_s) == (advised, ADVISED_S)
+    watch.broke("TimeoutError", 60.0 + ADVISED_S)
+    assert isinstance(watch.next_step(60.0 + ADVISED_S), Wait)
+    third = watch.next_step(62.0)
+    assert third.node != advised
+    assert third.timeout_s > ADVISED_S
 
 
 def test_arguments_are_checked_before_anything_is_sent() -> None:
