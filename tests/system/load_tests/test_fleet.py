@@ -168,9 +168,14 @@ def test_a_link_cut_longer_than_the_ttl_loses_registrations_and_the_lock_but_no_
     assert not any("DKV_NODES" in warning["text"] for warning in result["warnings"])
 
 
-def test_changes_that_never_arrive_fail_the_test_and_count_as_a_stall(one_node, tmp_path):
+SLOW_STOP = "def on_stop(self): __import__('time').sleep(1.5), super().on_stop()"
+"""The instances then still run when the test's faults are undone, and get the changes that they have waited for."""
+
+
+@pytest.mark.parametrize("settings", ["", SLOW_STOP], ids=["quick stop", "slow stop"])
+def test_changes_that_never_arrive_fail_the_test_and_count_as_a_stall(one_node, tmp_path, settings):
     words = (*events(one_node, "app-cut fleet"), "--dkv-require=flag.stall<1s,failures=0")
-    code, told, result = locust(tmp_path, *words, DKV_NODES=links(one_node))
+    code, told, result = locust(tmp_path, *words, settings=settings, DKV_NODES=links(one_node))
     assert (code, result["terms"]) == (1, {"flag.stall<1s": False, "failures=0": False}), told
 
 

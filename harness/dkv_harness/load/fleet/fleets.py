@@ -142,7 +142,11 @@ class Fleets:
         return [Wait(due_s, until_s - due_s, METHOD, name) for name, due_s in due if due_s < until_s]
 
     def freeze_waits(self) -> None:
-        """Keep the current results of ``waits`` and ``delays``. Call it before Locust stops the instances."""
+        """Keep the current results of ``waits`` and ``delays``. Call it before Locust stops the instances.
+
+        From then on, only failures are reported. The test's faults are undone meanwhile, so the awaited changes may
+        still arrive. They would count twice, and their latencies would make the frozen waits look usual.
+        """
         self._last_waits = self.waits()
         self._last_delays = self.delays()
         self.untested = [writer.shape for writer in self._writers if not writer.has_passed_a_ttl(self._until_s())]
@@ -179,6 +183,8 @@ class Fleets:
 
     def _report(self, reports: Iterable[Report]) -> None:
         for name, took_s, code in reports:
+            if self._last_waits is not None and not code:
+                continue
             self._environment.events.request.fire(
                 request_type=METHOD,
                 name=name,
