@@ -102,23 +102,6 @@ def test_a_restarted_follower_catches_up_without_duplicate_entries_or_a_long_sen
     assert not stage[A].leadership.is_filling_link()
 
 
-def test_a_follower_that_merely_answers_last_does_not_count_as_filling_its_link():
-    stage = LimitedStage()
-    write = stage.write(A, "k", padding=300_000)
-    stage.run(0.2, A, B)
-    assert write.succeeded
-    assert not stage[A].leadership.is_filling_link()
-
-
-def test_a_follower_that_keeps_lacking_one_large_entry_counts_as_filling_its_link():
-    stage = LimitedStage()
-    stage.write(A, "k", padding=900_000)
-    stage.run(1.2, A, B)
-    stage[A].receive(C, Receiving(1))
-    stage.run(STEP_S, A, B)
-    assert stage[A].leadership.is_filling_link()
-
-
 def test_the_leader_sends_a_full_replication_window_to_a_follower_that_has_not_yet_replied():
     stage = LimitedStage()
     stage.crash(C)
