@@ -61,17 +61,7 @@ def of_requests(
         verdict = Change.FEW if are_few else _verdict_on_all(measure, before, after, interval, thresholds)
         if verdict is Change.MAYBE_WORSE and _is_start_of_fleet(measure, b):
             verdict = Change.NOISY
-        values = measure.value(before), measure.value(after)
-        row = ComparedRow(
-            kind=RowKind.WORKLOAD,
-            what=what,
-            system=system,
-            unit=measure.unit,
-            a=values[0],
-            b=values[1],
-            ratio=interval,
-            verdict=verdict,
-        )
+        row = _row(RowKind.WORKLOAD, what, system, measure, before, after, interval, verdict)
         yield with_warnings(row, measure.kind, a, b)
     yield from of_failures(RowKind.WORKLOAD, what, system, before.failures, after.failures, are_few)
     if len(names_of(a) | names_of(b)) > 1:
@@ -186,6 +176,21 @@ def _is_start_of_fleet(measure: Measure, run: Recording) -> bool:
     )
 
 
+def _row(
+    kind: RowKind, what: str, system: str, measure: Measure, a: Side, b: Side, interval: Interval, verdict: Change
+) -> ComparedRow:
+    return ComparedRow(
+        kind=kind,
+        what=what,
+        system=system,
+        unit=measure.unit,
+        a=measure.value(a),
+        b=measure.value(b),
+        ratio=interval,
+        verdict=verdict,
+    )
+
+
 def _interval(measure: Measure, a: Side, b: Side, rng: Random | None) -> Interval:
     return statistics.of_ratio_of_wholes(b.stretches, a.stretches, measure.of, rng) if rng else NO_INTERVAL
 
@@ -231,17 +236,7 @@ def _of_name(
     stretches_min = max(ROUNDS_MIN, min(whole_runs.NAME_STRETCHES_MIN, len(a.samples), len(b.samples)))
     for measure in [*whole_runs.latency_measures(before, after)] or [Measure(whole_runs.TAIL_FACTOR, 50)]:
         interval, verdict = _verdict_on_name(measure, before, after, stretches_min, rng, thresholds)
-        values = measure.value(before), measure.value(after)
-        row = ComparedRow(
-            kind=RowKind.NAME,
-            what=what,
-            system=system,
-            unit=measure.unit,
-            a=values[0],
-            b=values[1],
-            ratio=interval,
-            verdict=verdict,
-        )
+        row = _row(RowKind.NAME, what, system, measure, before, after, interval, verdict)
         yield with_warnings(row, measure.kind, a, b)
     yield from of_failures(RowKind.NAME, what, system, before.failures, after.failures)
 
