@@ -102,6 +102,31 @@ def test_a_restarted_follower_catches_up_without_duplicate_entries_or_a_long_sen
     assert not stage[A].leadership.is_filling_link()
 
 
+def commit_without_c(stage, size_bytes, took_s):
+    write = stage.write(A, "k", padding=size_bytes)
+    stage.run(took_s, A)
+    stage.run(2 * STEP_S, A, B)
+    assert write.succeeded
+
+
+@pytest.mark.parametrize(("small_write_s", "is_filling"), [(0.2, False), (STEP_S, True)])
+def test_a_follower_that_answers_last_fills_its_link_unless_a_small_write_was_as_slow(small_write_s, is_filling):
+    stage = LimitedStage()
+    commit_without_c(stage, 1_000, small_write_s)
+    stage.run(STEP_S)
+    commit_without_c(stage, 300_000, 0.2)
+    assert stage[A].leadership.is_filling_link() == is_filling
+
+
+def test_a_follower_that_stays_behind_fills_its_link_even_if_a_small_write_was_as_slow():
+    stage = LimitedStage()
+    commit_without_c(stage, 1_000, 0.1)
+    stage.run(STEP_S)
+    commit_without_c(stage, 300_000, 0.1)
+    commit_without_c(stage, 300_000, 0.1)
+    assert stage[A].leadership.is_filling_link()
+
+
 def test_the_leader_sends_a_full_replication_window_to_a_follower_that_has_not_yet_replied():
     stage = LimitedStage()
     stage.crash(C)
