@@ -1,3 +1,5 @@
+"""The timer of commits tells a delayed link from a full one."""
+
 import pytest
 
 from dkv.raft.commit_timer import CommitTimer
