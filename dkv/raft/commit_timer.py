@@ -15,8 +15,8 @@ SIMILAR_FACTOR: Final = 3.0
 A delay that begins during a commit affects only the reply, so that commit takes half as long as the later ones.
 """
 
-MORE_BYTES_FACTOR: Final = 2 * SIMILAR_FACTOR
-"""A full link cannot carry this many times the bytes in a similar time. The factor of 2 is a margin for noise."""
+NOISE_FACTOR: Final = 3.0
+"""On a full link, the bytes in flight and a commit's time grow alike. The bytes must outgrow the time by this factor."""
 
 
 class CommitTimer:
@@ -54,4 +54,5 @@ class CommitTimer:
         if not is_similar or self._in_flight_bytes <= self._lightest_bytes:
             self._lightest_bytes = self._in_flight_bytes
             self._lightest_s = took_s
-        self.is_delayed = self._in_flight_bytes > MORE_BYTES_FACTOR * self._lightest_bytes
+        slowdown = took_s / self._lightest_s if took_s > self._lightest_s else 1.0
+        self.is_delayed = self._in_flight_bytes > NOISE_FACTOR * slowdown * self._lightest_bytes

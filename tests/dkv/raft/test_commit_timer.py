@@ -16,6 +16,7 @@ def timed(commits):
 
 DELAYED = {
     "a delay begins": [(20, 2), (20, 400), (640, 410)],
+    "a delay begins on a busy machine": [(100, 40), (140, 416), (583, 392)],
     "a delay begins during a commit": [(20, 2), (40, 200), (500, 400), (640, 450)],
 }
 NOT_DELAYED = {
