@@ -16,7 +16,7 @@ A delay that begins during a commit affects only the reply, so that commit takes
 """
 
 NOISE_FACTOR: Final = 3.0
-"""On a full link, the bytes in flight and a commit's time grow alike. The bytes must outgrow the time by this factor."""
+"""On a full link, the bytes in flight and the time grow alike. A delay shows if the bytes grow this much more."""
 
 
 class CommitTimer:
