@@ -3,9 +3,9 @@
 Each mutant is run with seed after seed until it is found in one run or that run's time is over; the table and all
 trials go to ``results/zoo``. What is in the JSON already, for this very commit, is not run again.
 
-With ``--score SET`` no option is chosen for a mutant: the nodes carry a whole set through one ``chaos --budget``.
-The same command resumes. Its exit code is 0 when the score is complete, 3 at ``--limit``, and 4 if it needs
-``--blame``.
+With ``--score SET`` no option is chosen for a mutant: the nodes and the clients carry a whole set through one
+``chaos --budget``. The same command resumes. Its exit code is 0 when the score is complete, 3 at ``--limit``, and 4 if
+it needs ``--blame``.
 """
 
 from __future__ import annotations

@@ -1,14 +1,15 @@
-"""Mutants that record where they act, so that several can share a node and a violation still leads to one of them.
+"""Mutants that record where they act, so that several can share a run and a violation still leads to one of them.
 
-Their source calls ``ACTS(key, …)``, which is always true, at the point where they depart from the sound node. A key
+Their source calls ``ACTS(key, …)``, which is always true, at the point where they depart from the sound code. A key
 that ends with ``*`` is a prefix. A mutant that does not know the key says ``ACTS('*')``.
 """
 
 from __future__ import annotations
 
 import json
+import math
 import time
-from collections.abc import Hashable
+from collections.abc import Callable, Hashable
 from pathlib import Path
 from typing import Any
 
@@ -16,18 +17,24 @@ from tests.zoo.mutant import Mutant, edit
 
 CARRIED = "carried.txt"
 EFFECTS = "effects.jsonl"
-"""Two files in the folder of a score: the mutants that its nodes carry, and what those did."""
+"""Two files in the folder of a score: the mutants that its nodes and clients carry, and what those did."""
+REPEAT_S = 1.0
+"""An effect is recorded again after this time, which is less than the pause between two runs.
+
+The file is emptied after each run, but the clients of all runs live in one process, and use the same keys.
+"""
 
 Effects = dict[str, set[str]]
 """The keys on which each mutant has acted."""
 
 
 class Recorder:
-    """Appends the first effect of each mutant on each key to ``path``, which all nodes share."""
+    """Appends the keys on which mutants act to ``path``, which all nodes share with the testbed."""
 
-    def __init__(self, path: Path | None = None) -> None:
+    def __init__(self, path: Path | None = None, clock: Callable[[], float] = time.monotonic) -> None:
         self.path = path
-        self._recorded: set[tuple[str, str]] = set()
+        self._clock = clock
+        self._recorded_s: dict[tuple[str, str], float] = {}
         self._ids: set[Hashable] = set()
 
     def acts(self, mutant: str, *keys: str, if_repeated: Hashable = None) -> bool:
@@ -37,9 +44,10 @@ class Recorder:
         if if_repeated is not None and if_repeated not in self._ids:
             self._ids.add(if_repeated)
             return True
+        now_s = self._clock()
         for key in keys:
-            if (mutant, key) not in self._recorded:
-                self._recorded.add((mutant, key))
+            if now_s >= self._recorded_s.get((mutant, key), -math.inf) + REPEAT_S:
+                self._recorded_s[mutant, key] = now_s
                 with self.path.open("a") as file:
                     file.write(json.dumps([time.time(), mutant, key]) + "\n")
         return True

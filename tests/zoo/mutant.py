@@ -139,7 +139,8 @@ def _edited(function: FunctionType, changes: tuple[tuple[str, str], ...]) -> Fun
     made: dict[str, Any] = {}
     exec(code, function.__globals__, made)
     (mutated,) = (value for value in vars(made[owner]).values() if isinstance(value, FunctionType))
-    vars(mutated)["edited_source"] = source
+    for each in (mutated, inspect.unwrap(mutated)):  # They differ if the function has a decorator.
+        vars(each)["edited_source"] = source
     return mutated
 
 

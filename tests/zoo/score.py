@@ -1,8 +1,8 @@
 """The score: how many mutants of a set one ``chaos --budget`` finds, with no option chosen for them.
 
-A budget for each mutant would take hours, so the nodes carry the whole set. A violation ends the budget. Its mutant is
-then identified and switched off, and the same command resumes: it keeps the valid runs and repeats the failed plan.
-The nodes read their mutants from a file, so that ``chaos`` takes them for the same program.
+A budget for each mutant would take hours, so the nodes and the clients carry the whole set. A violation ends the
+budget. Its mutant is then identified and switched off, and the same command resumes: it keeps the valid runs and
+repeats the failed plan. The mutants are read from a file, so that ``chaos`` takes the nodes for the same program.
 
 Only runs without a violation use up the budget. So a missed mutant has been through all plans of one budget.
 """
@@ -32,6 +32,7 @@ from tests.zoo.node import SCORE_FOLDER
 from tests.zoo.score_sheet import NOBODY, Finding, Sheet, Spent, Violation
 from tests.zoo.trials import ROOT
 
+STARTUP = Path(__file__).with_name("startup")
 SHEET = "score.json"
 LOG = "chaos.log"
 POLL_S = 0.1
@@ -178,10 +179,10 @@ class Scorer:
 
     @contextmanager
     def _chaos(self, mutants: Sequence[str], out: Path, *options: str) -> Iterator[subprocess.Popen[bytes]]:
-        """Run ``chaos`` on nodes with these mutants, and interrupt it if it outlasts the block."""
+        """Run ``chaos`` with these mutants, and interrupt it if it outlasts the block."""
         (self._folder / CARRIED).write_text("\n".join(mutants))
         (self._folder / EFFECTS).write_text("")
-        paths = os.pathsep.join([str(Path(__file__).with_name("startup")), str(ROOT), str(ROOT / "harness")])
+        paths = os.pathsep.join([str(STARTUP), str(ROOT), str(ROOT / "harness")])
         environment = {**os.environ, "PYTHONPATH": paths, SCORE_FOLDER: str(self._folder)}
         command = [sys.executable, "-m", "dkv_harness", "chaos", *options, *self._options, "--out", str(out)]
         with (

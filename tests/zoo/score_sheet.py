@@ -13,7 +13,7 @@ NOBODY = "nobody"
 """Is blamed for a violation that no mutant explains."""
 
 LEGEND = """\
-The nodes carried all mutants at once. After a violation its mutant was switched off and the plan was repeated, which
+The runs carried all mutants at once. After a violation its mutant was switched off and the plan was repeated, which
 gave the others a further try that the budget does not count. A mutant is identified in one of three ways:
 
 - `key`: no other mutant had acted on the key of the violation.

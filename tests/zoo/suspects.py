@@ -1,4 +1,4 @@
-"""Which of the mutants in a node may have caused a violation, by the keys on which they acted. No I/O."""
+"""Which of the mutants in a run may have caused a violation, by the keys on which they acted. No I/O."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from tests.zoo.mutants import SCORED
 def culprit(check: Check, effects: Effects) -> str | None:
     """The mutant that acted on a key of the violation, if no other can have."""
     keys = _keys_of(check)
-    possible = [name for name, touched in effects.items() if touched & keys or _has_prefix_of(touched, keys)]
-    if len(possible) == 1 and effects[possible[0]] & keys:
+    possible = [name for name, touched in effects.items() if _meets(touched, keys) or _has_prefix_of(touched, keys)]
+    if len(possible) == 1 and _meets(effects[possible[0]], keys):
         return possible[0]
     return None
 
@@ -43,7 +43,7 @@ def _fit(name: str, check: Check, effects: Effects) -> int:
     """How well a mutant's keys and description match a violation."""
     keys = _keys_of(check)
     shared = _stems(f"{check.name} {check.sentence}") & _stems(f"{name} {SCORED[name].sentence}")
-    nearness = 6 if effects[name] & keys else 3 * _has_prefix_of(effects[name], keys)
+    nearness = 6 if _meets(effects[name], keys) else 3 * _has_prefix_of(effects[name], keys)
     return nearness + len(shared)
 
 
@@ -52,6 +52,12 @@ def _keys_of(check: Check) -> set[str]:
     if check.key:
         return {check.key}
     return set(re.findall(r"[\w/{}-]+", check.sentence))
+
+
+def _meets(touched: set[str], keys: set[str]) -> bool:
+    """Whether one of ``keys`` was touched. A script's violation may name only its folder, which stands for its keys."""
+    folders = tuple(key for key in keys if key.endswith("/") and key != "/")
+    return bool(touched & keys) or any(each.startswith(folders) for each in touched)
 
 
 def _has_prefix_of(touched: set[str], keys: set[str]) -> bool:
