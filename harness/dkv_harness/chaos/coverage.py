@@ -44,7 +44,7 @@ class Covered(msgspec.Struct, frozen=True, kw_only=True):
     own keys.
     """
     inconclusive: dict[str, int] = {}
-    """The scripts and the owners' watches that ended without a verdict, by the reason or the error's code."""
+    """The scripts, watches and requests that ended without a verdict, by the reason or the error's code."""
     episodes: dict[str, int] = {}
     """Counts for the fault episodes (``chaos --episodes``): how many steps ran, and how many of their checks passed."""
     interrupted: dict[str, int] = {}

@@ -25,6 +25,7 @@ from dkv_harness.experiment.shard_checks import Epochs
 from dkv_harness.history.records import Check, Validity
 from dkv_harness.systems.supervised.dkv import DkvSystem
 from dkv_harness.workloads.side_client import Exercised, RunContext, SideClient
+from dkv_harness.workloads.unexpected import Errors
 
 NAME = "marker keys"
 TABLES = "shards.jsonl"
@@ -122,12 +123,15 @@ class ShardAudit(SideClient):
     _violation: Check | None = None
     repeats: int = 0
 
+    def __post_init__(self) -> None:
+        self._errors = Errors(NAME, self._report)
+
     def online_checks(self) -> list[Check]:
         return [check for check in (self._epochs.violation, self._violation) if check]
 
     def exercised(self) -> Exercised:
         moved_slots = self._epochs.check().detail.get("slots_moved", 0)
-        return Exercised(retried_writes=self.repeats, moved_slots=moved_slots)
+        return Exercised(retried_writes=self.repeats, moved_slots=moved_slots, inconclusive=self._errors.counts)
 
     async def run(self, context: RunContext) -> None:
         async with self.system.session(self.system.nodes, REQUEST_TIMEOUT_S) as client, asyncio.TaskGroup() as group:
@@ -181,7 +185,7 @@ class ShardAudit(SideClient):
                 return
             key = f"marker/{number}"
             marker = Marker(key, number % EXPIRING_EVERY == 0, self._epoch(key), written_s=self.clock())
-            for answer in await _answers(client, [marker.command]):
+            for answer in await self._answers(client, [marker.command]):
                 marker.revision = answer.revision
                 self._markers.append(marker)
                 del self._markers[:-KEYS_MAX]
@@ -214,27 +218,32 @@ class ShardAudit(SideClient):
                     break
                 marker.epoch = self._epoch(marker.key)
                 if self.clock() < marker.written_s + REMEMBERED_S:
-                    for answer in await _answers(client, [marker.command]):
+                    for answer in await self._answers(client, [marker.command]):
                         self.repeats += 1
                         self._note(marker, marker.repeated(answer.revision))
 
     async def _read(self, client: AsyncClient, markers: Sequence[Marker]) -> bool:
-        answers = await _answers(client, [Get(marker.key) for marker in markers])
+        answers = await self._answers(client, [Get(marker.key) for marker in markers])
         for marker, answer in zip(markers, answers, strict=False):
             self._note(marker, marker.read(answer.val, answer.revision))
         return bool(answers)
 
     def _note(self, marker: Marker, sentence: str) -> None:
-        if sentence and self._violation is None:
+        if sentence:
+            self._report(sentence, marker.key)
+
+    def _report(self, sentence: str, key: str | None = None) -> None:
+        if self._violation is None:
             self._violation = Check(
-                name=NAME, validity=Validity.INVALID, sentence=sentence, key=marker.key, time_s=self.clock()
+                name=NAME, validity=Validity.INVALID, sentence=sentence, key=key, time_s=self.clock()
             )
 
-
-async def _answers(client: AsyncClient, commands: Sequence[dict[str, Any]]) -> list[Answer]:
-    """Send the commands as a batch and return their answers, or an empty list if any of them failed."""
-    try:
-        answers = [answer for answer in await client.batch(commands) if not isinstance(answer, DkvError)]
-    except DkvError:
-        return []
-    return answers if len(answers) == len(commands) else []
+    async def _answers(self, client: AsyncClient, commands: Sequence[dict[str, Any]]) -> list[Answer]:
+        """Send the commands as a batch and return their answers, or an empty list if any of them failed."""
+        answers = []
+        with self._errors.judging():
+            for answer in await client.batch(commands):
+                if isinstance(answer, DkvError):
+                    raise answer
+                answers.append(answer)
+        return answers if len(answers) == len(commands) else []

@@ -21,13 +21,15 @@ from typing import Any
 from urllib.parse import quote
 
 from dkv.client import AsyncClient, Delete, DkvError, Get, ReadLevel, Set
-from dkv_harness.checker.counts import Answers
+from dkv.errors import BY_CODE, InternalError, WaitTimeout
+from dkv_harness.checker.counts import NAME, Answers
 from dkv_harness.cluster.access.exchange import Unanswered, exchange
 from dkv_harness.errors import Undecided
 from dkv_harness.faults.plan.plan import Plan
-from dkv_harness.history.records import Check
+from dkv_harness.history.records import Check, Validity
 from dkv_harness.systems.supervised.dkv import DkvSystem
-from dkv_harness.workloads.side_client import RunContext, SideClient
+from dkv_harness.workloads.side_client import Exercised, RunContext, SideClient
+from dkv_harness.workloads.unexpected import Errors
 
 JOBS = "count/{jobs}/"
 DONE = "count/{done}/"
@@ -97,6 +99,8 @@ class Counts(SideClient):
         self._rng = random.Random(f"dkv-counts {plan.seed}")
         self._numbers = count()
         self.answers = Answers(clock)
+        self._errors = Errors("counts", self._report)
+        self._violation: Check | None = None
 
     async def prepare(self, context: RunContext) -> None:
         """Write the state of step 0, before any fault. Raises ``Undecided``."""
@@ -123,12 +127,19 @@ class Counts(SideClient):
                 group.create_task(self._repeat(self._await_step, self._await_change, self._await_expiry))
 
     def online_checks(self) -> list[Check]:
-        return [self.answers.check()]
+        return [self._violation or self.answers.check()]
+
+    def exercised(self) -> Exercised:
+        return Exercised(inconclusive=self._errors.counts)
+
+    def _report(self, sentence: str) -> None:
+        if self._violation is None:
+            self._violation = Check(name=NAME, validity=Validity.INVALID, sentence=sentence, time_s=self._clock())
 
     async def _repeat(self, *requests: Callable[[AsyncClient], Awaitable[None]]) -> None:
         async with self._system.session(self._system.nodes, TIMEOUT_S) as client:
             while self._clock() < self._plan.duration_s:
-                with suppress(DkvError, Unanswered):
+                with self._errors.judging(), suppress(Unanswered):
                     await self._rng.choice(requests)(client)
                 await asyncio.sleep(self._rng.uniform(0, 2 * PAUSE_S))
 
@@ -153,7 +164,7 @@ class Counts(SideClient):
         for first in range(0, CACHE_KEYS, BATCH_KEYS):
             if (ttl_s := end_s - self._clock()) > WAIT_S:
                 sets = [Set(f"{CACHE}{first + number}", "", ttl=ttl_s) for number in range(BATCH_KEYS)]
-                with suppress(DkvError):
+                with self._errors.judging():
                     await client.batch(sets, idempotent=False)
 
     async def _count_jobs(self, client: AsyncClient) -> None:
@@ -224,14 +235,17 @@ class Counts(SideClient):
     async def _wait(self, key: str, condition: str) -> Any:
         """Send a wait request to a random node, and return its answer, or None if the node reports a timeout.
 
-        Raises ``Unanswered``. It uses raw HTTP, because dkv's client would retry after ``WAIT_TIMEOUT``. That would
-        hide a node that wrongly times out although the condition holds.
+        Raises ``Unanswered``, or the node's error. It uses raw HTTP, because dkv's client would retry after
+        ``WAIT_TIMEOUT``. That would hide a node that wrongly times out although the condition holds.
         """
         address = self._rng.choice(self._system.roster.nodes).rest
         user = self._system.user
         path = f"/v1/wait/{quote(key)}?{condition}&timeout={WAIT_S}"
         timeout_s = WAIT_S + self._plan.timeout_s
         reply = await asyncio.to_thread(exchange, address, "GET", path, timeout_s=timeout_s, credentials=user)
-        if reply.status not in (HTTPStatus.OK, HTTPStatus.CONFLICT):
-            raise Unanswered(reply.error, sent=True)
-        return reply.body if reply.status == HTTPStatus.OK else None
+        if reply.status == HTTPStatus.OK:
+            return reply.body
+        code = reply.body.get("code") if isinstance(reply.body, dict) else None
+        if code == WaitTimeout.code:
+            return None
+        raise BY_CODE.get(str(code), InternalError)(reply.error)

@@ -18,7 +18,8 @@ from dkv_harness.errors import Undecided
 from dkv_harness.faults.plan.plan import Plan
 from dkv_harness.history.records import Check, Validity
 from dkv_harness.systems.supervised.dkv import DkvSystem
-from dkv_harness.workloads.side_client import RunContext, SideClient
+from dkv_harness.workloads.side_client import Exercised, RunContext, SideClient
+from dkv_harness.workloads.unexpected import Errors
 
 MIRRORS = 3
 """The number of mirrors. They share one client, which spreads their watches over the nodes."""
@@ -50,6 +51,7 @@ class Mirrors(SideClient):
         self._is_sharded = is_sharded
         self._rng = random.Random(f"dkv-mirrors {plan.seed}")
         self._snapshots = Snapshots(is_sharded=is_sharded)
+        self._errors = Errors("mirrors", lambda sentence: self._snapshots.note(sentence, clock()))
         self._mirrors: dict[str, AsyncMirror] = {}
         self._tasks: list[asyncio.Task[None]] = []
         self._open = AsyncExitStack()
@@ -70,7 +72,7 @@ class Mirrors(SideClient):
 
     async def _judge(self, name: str, mirror: AsyncMirror) -> None:
         snapshot = mirror.snapshot()
-        with suppress(DkvError):  # The mirror has ended, which ``finish`` reports.
+        with self._errors.judging():  # The mirror has ended, which ``finish`` reports.
             while True:
                 self._snapshots.judge(name, snapshot, self._clock())
                 snapshot = await mirror.wait(snapshot)
@@ -81,7 +83,7 @@ class Mirrors(SideClient):
         with suppress(TimeoutError):
             async with asyncio.timeout(self._plan.duration_s - self._clock()), self._client() as client:
                 for number in count(1):
-                    with suppress(DkvError):
+                    with self._errors.judging():
                         await _write(client, number, self._draw_folders())
                     await asyncio.sleep(self._rng.uniform(0, 2 * PAUSE_S))
 
@@ -97,6 +99,9 @@ class Mirrors(SideClient):
     def online_checks(self) -> list[Check]:
         return [self._snapshots.check()] if self._mirrors else []
 
+    def exercised(self) -> Exercised:
+        return Exercised(inconclusive=self._errors.counts)
+
     async def finish(self, context: RunContext) -> list[Check]:
         """Wait until each mirror equals a scan of the store, and record a violation if one does not catch up.
 
@@ -108,7 +113,7 @@ class Mirrors(SideClient):
         give_up = self._clock() + BOUND_S
         async with self._client() as client:
             while behind and self._clock() < give_up:
-                with suppress(DkvError):
+                with self._errors.judging():
                     stored = {item.key: item.value async for item in client.scan(PREFIX)}
                     has_scanned = True
                     behind = [name for name in behind if self._is_behind(self._mirrors[name], stored)]

@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Coroutine
-from contextlib import suppress
 from enum import Enum, auto
 from itertools import islice
 from typing import Any
@@ -89,10 +88,12 @@ class Owner:
                 self._spawn(self._keep_doing(self._reader.wait, 6, ended))
                 self._spawn(self._keep_doing(self.writer.repeat_any, 3 * self._read_pauses, ended))
                 self._spawn(self._keep_timing(ended))
-                with suppress(Unsettled):
+                try:
                     await self._keep_writing(ended)
                     if ended.is_set():
                         await self._finish(healed)
+                except Unsettled as error:
+                    self.timeline.tally.give_up(error)
                 for task in self._tasks:
                     task.cancel()
 

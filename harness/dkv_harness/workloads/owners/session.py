@@ -15,6 +15,7 @@ from dkv_harness.workloads.owners.model.notes import Note, shown
 from dkv_harness.workloads.owners.model.promises import Broken, Promise, Tally
 from dkv_harness.workloads.owners.pace import Pace
 from dkv_harness.workloads.owners.wire import Response
+from dkv_harness.workloads.unexpected import REJECTIONS, is_unexpected
 
 KEPT_OPERATIONS = 400
 """The number of recent operations that a session keeps, from which a violation's report selects.
@@ -79,9 +80,15 @@ class Session:
         """Send a request that is valid according to the manual. Raises ``Broken`` if a node rejects it as invalid."""
         response = await self.send(request, node, timeout_s)
         if response.status:
-            is_accepted = response.code not in ("BAD_REQUEST", "ID_REUSED")
+            is_accepted = response.code not in REJECTIONS
             self.shared.tally.expect(Promise.REQUESTS, is_accepted, "{} got {}", request.path, response.body)
+        self.count_unexpected(response)
         return response
+
+    def count_unexpected(self, response: Response) -> None:
+        """Count a reply that is neither a result of its request nor a sign of an outage."""
+        if response.status and response.code and is_unexpected(response.code):
+            self.shared.tally.inconclusive[response.code] += 1
 
     def note(self, sent_s: float, asked: str, answered: str, write_id: str = "") -> None:
         self._notes.append(Note(sent_s, self.shared.clock(), asked, answered, write_id))

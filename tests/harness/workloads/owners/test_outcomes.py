@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from contextlib import nullcontext
 from dataclasses import replace
 from unittest.mock import AsyncMock, Mock
 
@@ -14,12 +15,12 @@ from dkv_harness.workloads.owners.model.operations import Command
 from dkv_harness.workloads.owners.model.promises import Broken, Promise
 from dkv_harness.workloads.owners.model.timeline import Timeline
 from dkv_harness.workloads.owners.owner import Owner
-from dkv_harness.workloads.owners.scripts import tokens
+from dkv_harness.workloads.owners.scripts import clients, tokens
 from dkv_harness.workloads.owners.scripts.script import Inconclusive, Script
 from dkv_harness.workloads.owners.wire import Response, request
 from dkv_harness.workloads.owners.writer import Unsettled, Writer
 
-from dkv.errors import Forbidden, NoLeader
+from dkv.errors import BadRequest, Forbidden, NoLeader
 from tests.harness.workloads.owners.sessions import session_with
 
 pytestmark = pytest.mark.asyncio
@@ -62,6 +63,38 @@ async def test_a_script_that_an_error_ends_is_counted_by_the_reason(error, reaso
     await Script(session, Mock()).perform(AsyncMock(side_effect=error))
     assert session.shared.tally.inconclusive == {reason: 1}
     session.shared.report.assert_not_called()
+
+
+@pytest.mark.parametrize(
+    "error",
+    [BadRequest("no"), ExceptionGroup("", [Inconclusive(), NoLeader(""), ExceptionGroup("", [BadRequest("")])])],
+)
+async def test_a_script_whose_valid_call_is_rejected_is_a_violation(error) -> None:
+    session = session_with(Mock())
+    await Script(session, Mock()).perform(AsyncMock(side_effect=error))
+    assert session.shared.report.call_args.args[0].promise is Promise.REQUESTS
+    assert not session.shared.tally.inconclusive
+
+
+@pytest.mark.parametrize(
+    ("code", "counted"),
+    [("COMPACTED", 1), ("INTERNAL", 1), ("NO_LEADER", 0), ("KEY_NOT_FOUND", 0), ("WAIT_TIMEOUT", 0)],
+)
+async def test_a_reply_that_is_neither_a_result_nor_an_outage_is_counted(code, counted) -> None:
+    session = session_with(lambda _: Response(409, {"code": code, "outcome": "not_applied"}))
+    await session.send_valid(request("GET", "/v1/kv/key"))
+    assert session.shared.tally.inconclusive.total() == counted
+
+
+@pytest.mark.parametrize(("told", "end"), [([], Inconclusive), (["one"], Inconclusive), (["two"], Broken)])
+async def test_a_watch_that_lacks_an_event_does_not_pass_the_script_of_calls(told, end) -> None:
+    client = Mock(
+        watching=lambda **_: nullcontext(),
+        call=AsyncMock(side_effect=[1, "one", 2, True]),
+        take=AsyncMock(return_value=[Mock(val=value) for value in told]),
+    )
+    with pytest.raises(end):
+        await clients.calls(Script(session_with(Mock()), Mock(clients=[client])))
 
 
 async def test_a_script_is_inconclusive_after_a_write_with_an_unknown_outcome() -> None:

@@ -1,6 +1,7 @@
 """What a service may see of its keys, and when a client is overdue."""
 
 import itertools
+from collections import Counter
 from dataclasses import replace
 from functools import partial
 from unittest.mock import AsyncMock, Mock
@@ -9,9 +10,11 @@ import pytest
 from dkv_harness.workloads.owners.model.promises import Broken, ServicePromise, Tally
 from dkv_harness.workloads.owners.scripts import renewals
 from dkv_harness.workloads.owners.scripts.script import Inconclusive, Script
+from dkv_harness.workloads.owners.service.followers import Followers
 from dkv_harness.workloads.owners.service.patience import expect_soon
 from dkv_harness.workloads.owners.service.steps import Heard, Shown, Steps
 
+from dkv.errors import Compacted, Unreachable
 from tests.harness.workloads.owners.sessions import session_with
 
 STEPS = Steps("p/", sent=3)
@@ -90,3 +93,12 @@ async def test_only_three_losses_beside_fast_writes_are_a_violation(tries, repor
     session = session_with(Mock())
     await Script(session, Mock()).perform(partial(renewals.outlast_ttl, Mock()))
     assert (session.shared.report.call_count, session.shared.tally.inconclusive.total()) == (reports, inconclusive)
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(("error", "end"), [(Unreachable(""), Broken), (Compacted(""), Compacted)])
+async def test_a_watch_may_not_give_up_in_an_outage(error, end):
+    client = Mock(next_event=AsyncMock(side_effect=error))
+    followers = Followers(Script(session_with(Mock()), Mock()), client, Mock(), Counter(), may_miss=False)
+    with pytest.raises(end):
+        await followers._keep_listening()

@@ -9,9 +9,9 @@ import asyncio
 from contextlib import suppress
 from functools import partial
 
-from dkv.client import CasMismatch, Delete, DkvError, Get, Incr, Locked, Set
+from dkv.client import CasMismatch, Delete, DkvError, Get, Incr, Set
 from dkv_harness.workloads.owners.model.promises import Promise
-from dkv_harness.workloads.owners.scripts.script import POLL_S, Script
+from dkv_harness.workloads.owners.scripts.script import POLL_S, Inconclusive, Script
 
 TTL_S = 1.2
 HELD_S = 1.5 * TTL_S
@@ -45,8 +45,9 @@ async def calls(script: Script) -> None:
         txn = api.txn().compare(text, value="one").then(Set(data, b"\xff"), Set(text, "two")).otherwise(Get(text))
         expect("the transaction's success", bool(await call(txn.commit)), True)
         values = [event.val for event in await client.take(events, 2)]
-        if values:  # In a slow cluster, the watch may time out first.
-            expect("what a watch told", values, ["one", "two"][: len(values)])
+        if values in ([], ["one"]):  # In a slow cluster, the watch may time out first.
+            raise Inconclusive
+        expect("what a watch told", values, ["one", "two"])
     expect("a new counter", await call(api.incr, number, 5), 5)
     get_bytes = Get(data) | {"encoding": "base64"}  # A batch that writes cannot be repeated to get bytes.
     answers = await call(api.batch, [Incr(number, -2), get_bytes, Delete(text)])
@@ -88,7 +89,7 @@ async def held_locks(script: Script) -> None:
             script.expect(Promise.LOCK_HOLDER, what, holder and holder.token, tokens[grant.name])
         await script.cast.admin.unlock(held.name)
         revoked_s = script.clock()
-        with suppress(Locked):
+        with script.trying():
             async with rival.entered(rival.api.lock(held.name, ttl=TTL_S, timeout=WAIT_S)) as successor:
                 script.expect_that(Promise.LOCK_HOLDER, not held.is_held, f"two clients hold {held.name!r}")
                 script.expect_new_token(successor.token)
@@ -131,7 +132,10 @@ async def ephemeral_key(script: Script) -> None:
         if script.rng.random() < 0.5:
             await other.call(script.session, other.api.delete, key)
         await asyncio.sleep(HELD_S)
-        if (value := await get()) is not None:  # An outage may have kept the client from renewing it.
+        value = await get()
+        with script.trying():
+            if value is None:  # An outage may have kept the client from renewing it.
+                raise Inconclusive
             script.expect(Promise.EPHEMERAL, f"the value of {key!r}", value, "second")
         script.expect_that(Promise.EPHEMERAL, not block.is_lost, f"{key!r} counts as lost, but nobody else has set it")
     await script.wait_expired(f"the ephemeral key {key!r}", TTL_S, get)

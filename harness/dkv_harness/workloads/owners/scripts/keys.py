@@ -6,7 +6,7 @@ That test has at most one write in progress, and knows a write's revision only i
 from __future__ import annotations
 
 import asyncio
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack
 
 from dkv_harness.workloads.owners.model.promises import Promise
 from dkv_harness.workloads.owners.scripts.script import Inconclusive, Script
@@ -32,7 +32,7 @@ async def crowd(script: Script) -> None:
     node = script.shared.caller.node()
 
     async def write_and_read(key: str) -> None:
-        with suppress(Inconclusive):
+        with script.trying():
             for number in range(CROWD_WRITES):
                 revision = await script.set(key, str(number))
                 read = await script.send(request("GET", f"/v1/kv/{key}"), node)

@@ -8,7 +8,7 @@ from typing import Any
 
 from dkv.client import CasMismatch
 from dkv_harness.workloads.owners.model.promises import Promise
-from dkv_harness.workloads.owners.scripts.script import Script
+from dkv_harness.workloads.owners.scripts.script import Inconclusive, Script
 from dkv_harness.workloads.owners.wire import Json, Response
 
 LONG_S = 12.0
@@ -130,7 +130,7 @@ async def succession(script: Script) -> None:
     script.rely_on_time()
     granted = await lock.ask("bob", SHORT_S, wait=2 * SHORT_S)
     if granted.code:
-        return
+        raise Inconclusive
     script.expect_lasted("the first grant", began_s, SHORT_S)
     script.expect_new_token(granted.body["token"])
     await script.wait_expired("the waiter's grant", SHORT_S, lock.holder)

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from dataclasses import dataclass
 from typing import Any
 
@@ -22,6 +22,7 @@ from dkv_harness.workloads.owners.model.promises import AnyPromise, Promise
 from dkv_harness.workloads.owners.scripts.either_client import EitherClient
 from dkv_harness.workloads.owners.session import Session
 from dkv_harness.workloads.owners.wire import Response, request
+from dkv_harness.workloads.unexpected import rejection
 
 ANSWERS = frozenset({200, 304, 400, 401, 403, 404, 409, 412, 421, 422})
 """The HTTP statuses that are an answer to the request itself, and not a sign of an unhealthy cluster."""
@@ -75,11 +76,19 @@ class Script:
 
     async def perform(self, steps: Callable[[Script], Awaitable[None]]) -> None:
         """Run a script. Report its violation, or count why it was inconclusive."""
-        with self.session.reporting():
-            try:
-                await steps(self)
-            except* (Inconclusive, DkvError) as group:
-                self.shared.tally.give_up(group.exceptions[0])
+        with self.session.reporting(), self.trying():
+            await steps(self)
+
+    @contextmanager
+    def trying(self) -> Iterator[None]:
+        """Count the block if it ends as inconclusive, and go on after it. Raises ``Broken``."""
+        errors: list[BaseException] = []
+        try:
+            yield
+        except* (Inconclusive, DkvError) as group:
+            errors += _leaves(group)
+        if errors:
+            self.shared.tally.give_up(min(errors, key=_rank))
 
     async def ask(self, method: str, path: str, body: Any = b"", **query: Any) -> Response:
         return await self.send(request(method, path, body, **query))
@@ -97,6 +106,7 @@ class Script:
             response = await self.session.send(asked, node)
             if response.status in ANSWERS:
                 return response
+            self.session.count_unexpected(response)
             if node or not (is_read or response.is_not_applied):
                 break
             await asyncio.sleep(POLL_S)
@@ -173,3 +183,18 @@ class Script:
             self.expect_that(Promise.EXPIRY, lifetime.most_left_s >= 0, sentence)
             await asyncio.sleep(POLL_S)
             sent_s = self.clock()
+
+
+def _leaves(error: BaseException) -> Iterator[BaseException]:
+    if isinstance(error, BaseExceptionGroup):
+        for each in error.exceptions:
+            yield from _leaves(each)
+    else:
+        yield error
+
+
+def _rank(error: BaseException) -> int:
+    """Order the errors of a script's tasks, so that the most telling one is first."""
+    if not isinstance(error, DkvError):
+        return 2
+    return 0 if rejection(error) else 1

@@ -11,7 +11,7 @@ from dkv.client.requests.protocol import Request
 from dkv.client.watches.watch_aio import AsyncWatch
 from dkv_harness.workloads.owners.model.promises import Promise
 from dkv_harness.workloads.owners.scripts.locks import LONG_S, HttpLock
-from dkv_harness.workloads.owners.scripts.script import Inconclusive, Script
+from dkv_harness.workloads.owners.scripts.script import Script
 from dkv_harness.workloads.owners.wire import request, with_headers
 
 SHARDED_CHANGE_S = 3.0
@@ -65,7 +65,7 @@ async def rights(script: Script) -> None:
         await script.set(key, "1")
     await bearer.create()
     for node in script.shared.caller.nodes():
-        with suppress(Inconclusive):
+        with script.trying():
             await bearer.expect_status(request("GET", f"/v1/kv/{readable}"), 200, node)
     forbidden = _forbidden(readable, writable, hidden)
     for asked in script.rng.sample(forbidden, len(forbidden)):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 
 from dkv_harness.workloads.owners.model.promises import Promise
 from dkv_harness.workloads.owners.scripts.script import Inconclusive, Script
@@ -27,13 +26,13 @@ async def atomic_visibility(script: Script) -> None:
     highest = (0, "")
 
     async def write() -> None:
-        with suppress(Inconclusive):
+        with script.trying():
             for number in range(1, BATCHES + 1):
                 await script.ask("POST", "/", [{"cmd": "set", "key": key, "val": str(number)} for key in keys])
 
     async def read(writer: asyncio.Task[None]) -> None:
         nonlocal highest
-        with suppress(Inconclusive):
+        with script.trying():
             for _ in range(READS_MAX):
                 if writer.done():
                     return
@@ -56,5 +55,6 @@ async def _number_at(script: Script, key: str) -> int:
     if response.code == "KEY_NOT_FOUND":
         return 0
     if response.code:
+        script.session.count_unexpected(response)
         raise Inconclusive
     return int(response.body["val"])

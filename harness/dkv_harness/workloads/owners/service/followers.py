@@ -11,6 +11,7 @@ from typing import Any
 
 from dkv.client import Compacted, Delete, DkvError, Get, Set
 from dkv.client.waits import is_outage
+from dkv_harness.workloads.owners.model.promises import Broken, ServicePromise
 from dkv_harness.workloads.owners.scripts.either_client import EitherClient
 from dkv_harness.workloads.owners.scripts.script import Script
 from dkv_harness.workloads.owners.service.steps import Heard, Shown, Steps
@@ -18,6 +19,8 @@ from dkv_harness.workloads.owners.service.steps import Heard, Shown, Steps
 STEP_S = 0.2
 LOOK_S = 0.04
 """The interval at which the mirror is read. It is short enough to see the ``trouble`` of nearly every rescan."""
+PERSISTS_S = 240.0
+"""A watch must not give up in an outage before it is this old. The manual says 5 minutes."""
 WATCH_FAILOVER = "failover of a watch"
 MIRROR_FAILOVER = "failover of a mirror"
 RESCAN = "rescan of a mirror"
@@ -101,6 +104,7 @@ class Followers:
         return True
 
     async def _keep_listening(self) -> None:
+        began_s = self._script.clock()
         try:
             while (event := await self._client.next_event(self.watch)) is not None:
                 self.heard.hear(event.key, event.val)
@@ -109,6 +113,10 @@ class Followers:
                 raise
             self._script.session.note(self._script.clock(), "the watch", "ends with Compacted")
             self.watch = None
+        except DkvError as error:
+            if error.retryable and is_outage(error) and self._script.clock() < began_s + PERSISTS_S:
+                raise Broken(ServicePromise.WATCH_CATCHES_UP, f"a watch gave up with {error!r}") from error
+            raise
 
     async def _keep_looking(self) -> None:
         seen = None
