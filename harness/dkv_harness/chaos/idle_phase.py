@@ -3,17 +3,20 @@
 Keys expire by dkv's replicated clock, which advances with every write and otherwise by a timer. So under load, a
 stopped timer goes unnoticed. Such timers tend to stop when a node's Raft role changes. To test that, the phase may also
 depose the leader while a key is about to expire, and then make the same node the leader again. It may also
-restart all nodes, which must neither stop that timer nor cost a key any of its TTL.
+restart all nodes, which must not stop that timer, cost a key any of its TTL, or start its TTL again.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from functools import partial
 
 from dkv.client import AsyncClient, DkvError, Set
+from dkv.client.waits import is_outage
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment import assumptions, checks
 from dkv_harness.experiment.experiment import Experiment
@@ -25,8 +28,9 @@ from dkv_harness.faults.plan.plan import IDLE_FAULTS
 from dkv_harness.history.records import Check, Phase, Validity
 from dkv_harness.runtime.awake_clock import steady_s
 from dkv_harness.systems.supervised.dkv import DkvSystem
-from dkv_harness.workloads.owners.model.lifetime import ROUNDING_S, Lifetime
-from dkv_harness.workloads.side_client import RunContext, SideClient
+from dkv_harness.workloads.owners.model.lifetime import NEW_LEADER_S, ROUNDING_S, Lifetime
+from dkv_harness.workloads.side_client import Exercised, RunContext, SideClient
+from dkv_harness.workloads.unexpected import Errors
 
 NAME = "expiry while idle"
 TTL_S = 0.6
@@ -52,10 +56,36 @@ POLL_S = 0.1
 LASTING_KEY = "idle/lasting"
 LASTING_TTL_S = 120.0
 """The TTL of a key that outlasts a restart of all nodes, even on a slow machine."""
+AGE_S = 3.0
+"""That key's age at the restart. If its TTL began again, it would gain more than two changes of leader explain."""
 RESTART_S_MAX = 60.0
 """The longest wait for restarted nodes. If they are still unhealthy then, the run's later checks say so."""
 LEADERLESS_S = 0.6
 """How long a TTL keeps running without a leader, according to the manual."""
+
+
+@dataclass(frozen=True)
+class Reading:
+    """The TTL that a strong read found the lasting key to have left. It is 0 if the key is gone.
+
+    ``answered_s`` is of ``steady_s``, which unlike the run's clock goes on while the testbed is suspended, as TTLs do.
+    """
+
+    left_s: float
+    answered_s: float
+
+
+def allowed_left_s(set_s: float, before: Reading, after: Reading, down_s: float, terms: int) -> tuple[float, float]:
+    """Return the least and the most TTL that the manual allows ``after`` all nodes were down for ``down_s``.
+
+    The key's write was sent at ``set_s``, and its TTL must have paused while the nodes were down. It may have paused
+    for all the time since ``before``, since a slow machine can leave the cluster without a leader. So it can only have
+    grown by what the changes of leader add, of which there was at most one in each of the new ``terms``.
+    """
+    paused_s = max(down_s - LEADERLESS_S, 0.0)
+    least_s = LASTING_TTL_S - (after.answered_s - set_s) + paused_s
+    most_s = min(before.left_s, LASTING_TTL_S) + terms * NEW_LEADER_S
+    return least_s - ROUNDING_S, most_s + ROUNDING_S
 
 
 class IdlePhase(SideClient):
@@ -69,6 +99,8 @@ class IdlePhase(SideClient):
         self._system = system
         self._experiment = experiment
         self._expired = 0
+        self._restarts = 0
+        self._errors = Errors("idle phase", self._report)
         self._violation: Check | None = None
 
     async def after_reads(self, context: RunContext) -> None:
@@ -81,13 +113,13 @@ class IdlePhase(SideClient):
                 if kind == KillAll.name:
                     await self._restart_all(client, number)
                     continue
-                with suppress(DkvError):
+                with self._trying():
                     await client.batch([Set(f"idle/{ttl_s}", "", ttl=ttl_s) for ttl_s in STAGGERED_TTLS_S])
                     await self._inject(number, kind, leader)
                     await self._await_expiry(client, f"idle/{TTL_S}")
                 with suppress(HarnessError):
                     await retry_refused(experiment.world, partial(self._system.transfer, leader))
-            with suppress(DkvError):
+            with self._trying():
                 await client.set("idle/last", "", ttl=TTL_S)
                 await self._await_expiry(client, "idle/last")
 
@@ -96,21 +128,38 @@ class IdlePhase(SideClient):
             return [self._violation]
         if not self._expired:
             return [checks.not_applicable(NAME, "requests to the idle cluster were too slow, or failed")]
-        return [Check(name=NAME, validity=Validity.VALID, detail={"keys": self._expired})]
+        return [Check(name=NAME, validity=Validity.VALID, detail={"keys": self._expired, "restarts": self._restarts})]
+
+    def exercised(self) -> Exercised:
+        return Exercised(inconclusive=self._errors.counts)
+
+    @contextmanager
+    def _trying(self) -> Iterator[None]:
+        """Go on after an error in the block. An outage is counted too, since it costs the run a check."""
+        try:
+            yield
+        except DkvError as error:
+            if is_outage(error):
+                self._errors.count("outage")
+            self._errors.judge(error)
 
     async def _restart_all(self, client: AsyncClient, number: int) -> None:
-        """Check that a TTL pauses while all nodes are down, and that it runs again afterwards."""
-        sent_s = steady_s()  # Unlike the run's clock, this one goes on while the testbed is suspended, as TTLs do.
-        with suppress(DkvError):
-            await client.batch([Set(LASTING_KEY, "", ttl=LASTING_TTL_S), Set("idle/brief", "", ttl=TTL_S)])
+        """Check that a TTL pauses while all nodes are down, and that it goes on from there afterwards."""
+        set_s = steady_s()
+        with self._trying():
+            await client.set(LASTING_KEY, "", ttl=LASTING_TTL_S)
+            await asyncio.sleep(AGE_S)
+            first_term = await self._term()
+            before = await self._read_lasting(client)
+            await client.set("idle/brief", "", ttl=TTL_S)
             await self._inject(number, KillAll.name, "all")
             await self._wait_healthy()
             await self._await_expiry(client, "idle/brief")
-            row = await client.get_row(LASTING_KEY, "strong", meta=True)
-            self._expect_left(0.0 if row is None else row.ttl, steady_s() - sent_s, self._down_s(number))
+            after = await self._read_lasting(client)
+            self._judge_restart(set_s, before, after, self._down_s(number), await self._term() - first_term)
         give_up_s = self._experiment.clock() + WAIT_S_MAX
         while self._experiment.clock() < give_up_s:  # A key with a TTL would keep the Raft log growing.
-            with suppress(DkvError):
+            with self._errors.judging():
                 await client.delete(LASTING_KEY)
                 return
             await asyncio.sleep(POLL_S)
@@ -133,17 +182,29 @@ class IdlePhase(SideClient):
             return 0.0
         return healed.began_s - killed.ended_s
 
-    def _expect_left(self, left_s: float | None, age_s: float, down_s: float) -> None:
-        """Judge the TTL that the lasting key has left, which is None if it has become permanent."""
-        least_s = LASTING_TTL_S - age_s + max(down_s - LEADERLESS_S, 0.0) - ROUNDING_S
-        if self._violation is None and (left_s is None or left_s < least_s):
-            sentence = (
-                f"key {LASTING_KEY!r} got a TTL of {LASTING_TTL_S:g} s {age_s:.1f} s ago, and all nodes were down for "
-                f"{down_s:.1f} s of that; it must have at least {least_s:.1f} s left, but its TTL is {left_s}"
-            )
-            time_s = self._experiment.clock()
-            self._violation = Check(
-                name=NAME, validity=Validity.INVALID, sentence=sentence, key=LASTING_KEY, time_s=time_s
+    async def _term(self) -> int:
+        """Return the highest term of any node, or 0 if none answers. Each change of leader raises it."""
+        await self._experiment.world.poll()
+        return self._experiment.world.survey.term
+
+    async def _read_lasting(self, client: AsyncClient) -> Reading:
+        row = await client.get_row(LASTING_KEY, "strong", meta=True)
+        if row is None:
+            return Reading(0.0, steady_s())
+        return Reading(math.inf if row.ttl is None else row.ttl, steady_s())
+
+    def _judge_restart(self, set_s: float, before: Reading, after: Reading, down_s: float, terms: int) -> None:
+        if down_s <= LEADERLESS_S or terms < 1:  # The fault has failed, or no node has told its new term.
+            self._errors.count("no restart seen")
+            return
+        self._restarts += 1
+        least_s, most_s = allowed_left_s(set_s, before, after, down_s, terms)
+        if not least_s <= after.left_s <= most_s:
+            self._report(
+                f"key {LASTING_KEY!r} got a TTL of {LASTING_TTL_S:g} s {after.answered_s - set_s:.1f} s ago, and had "
+                f"{before.left_s:.1f} s left before all nodes were down for {down_s:.1f} s and the term rose by "
+                f"{terms}; it must have {least_s:.1f} to {most_s:.1f} s left, but has {after.left_s:.1f} s",
+                LASTING_KEY,
             )
 
     async def _inject(self, number: int, kind: str, node: str) -> None:
@@ -152,18 +213,22 @@ class IdlePhase(SideClient):
         await Nemesis(experiment.world, experiment.plan.seed, experiment.clock, experiment.record_fault).run([fault])
 
     async def _await_expiry(self, client: AsyncClient, key: str) -> None:
+        if self._violation is not None:
+            return
         clock = self._experiment.clock
         began_s = clock()
         lifetime = Lifetime(TTL_S + GRACE_S, began_s, clocks_right_until_s=math.inf)
-        while self._violation is None and (sent_s := clock()) < began_s + WAIT_S_MAX:
+        while (sent_s := clock()) < began_s + WAIT_S_MAX:
             if await client.get(key) is None:
                 self._expired += 1
                 return
             if lifetime.note_alive(sent_s, clock()) and lifetime.most_left_s < 0:
-                await self._report(key, began_s)
+                await self._report_overdue(key, began_s)
+                return
             await asyncio.sleep(POLL_S)
+        self._errors.count("too slow")
 
-    async def _report(self, key: str, began_s: float) -> None:
+    async def _report_overdue(self, key: str, began_s: float) -> None:
         waited_s = self._experiment.clock() - began_s
         world = self._experiment.world
         await world.poll()
@@ -171,4 +236,9 @@ class IdlePhase(SideClient):
             f"key {key!r} has a TTL of {TTL_S:g} s, but still exists after {waited_s:.1f} s without writes; "
             f"the leader is {world.survey.claimant or 'unknown'}"
         )
-        self._violation = Check(name=NAME, validity=Validity.INVALID, sentence=sentence, key=key, time_s=began_s)
+        self._report(sentence, key, began_s)
+
+    def _report(self, sentence: str, key: str | None = None, time_s: float | None = None) -> None:
+        if self._violation is None:
+            time_s = self._experiment.clock() if time_s is None else time_s
+            self._violation = Check(name=NAME, validity=Validity.INVALID, sentence=sentence, key=key, time_s=time_s)
