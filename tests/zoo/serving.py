@@ -100,7 +100,7 @@ READS = (
         "deposed-leader-answers-transactions",
         "A transaction that only reads returns old values from a leader that was paused or cut off.",
         (edit(TxnRoutes, "_read", ("Level.LINEARIZABLE", f"Level.WEAK if {LEADS} else Level.LINEARIZABLE")),),
-        faults="pause,partition",
+        faults="isolate-leader,pause-followers",
     ),
     Mutant(
         "stale-leader-read",

@@ -206,6 +206,17 @@ def test_a_chaos_run_detects_the_mutant_as_a_linearizability_violation(name: str
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
+def test_a_deposed_leader_that_answers_transactions_is_detected(tmp_path: Path) -> None:
+    """Most isolations of the leader show it, and the first that does ends the run."""
+    node = shlex.join([*NODE, "--mutant", "deposed-leader-answers-transactions", "serve"])
+    options = ("--nodes", "3", "--time", "180", "--seed", "1", "--backups", "0", "--network", "hook")
+    faults = ("--faults", "isolate-leader", "--every", "3s", "--lasting", "1.5s")
+    code, told = chaos(tmp_path / "run", *options, *faults, "--node-command", node)
+    assert (code, told["sentence"].partition(":")[0]) == (1, "linearizability"), told
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
 def test_an_inconsistent_backup_is_detected_by_restoring_it(tmp_path: Path) -> None:
     node = shlex.join([*NODE, "--mutant", "torn-backup", "serve"])
     options = ("--nodes", "1", "--time", "5", "--seed", "1", "--faults", "none", "--backups", "4")
