@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 
@@ -117,8 +117,10 @@ class IdlePhase(SideClient):
                     await client.batch([Set(f"idle/{ttl_s}", "", ttl=ttl_s) for ttl_s in STAGGERED_TTLS_S])
                     await self._inject(number, kind, leader)
                     await self._await_expiry(client, f"idle/{TTL_S}")
-                with suppress(HarnessError):
+                try:
                     await retry_refused(experiment.world, partial(self._system.transfer, leader))
+                except HarnessError:
+                    self._errors.count("no transfer")
             with self._trying():
                 await client.set("idle/last", "", ttl=TTL_S)
                 await self._await_expiry(client, "idle/last")
