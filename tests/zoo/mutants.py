@@ -17,6 +17,7 @@ from tests.zoo.serving import SERVING
 from tests.zoo.shards import SHARDS
 from tests.zoo.storage import STORAGE
 from tests.zoo.watches import WATCHES
+from tests.zoo.watches_and_locks import WATCHES_AND_LOCKS
 
 MUTANTS = {
     mutant.name: mutant
@@ -30,6 +31,7 @@ SETS = {
     "blind-spots": BLIND_SPOTS,
     "reported": REPORTED,
     "reported-again": REPORTED_AGAIN,
+    "watches-and-locks": WATCHES_AND_LOCKS,
 }
 """Further mutants, for which no options are chosen. A node can carry a whole set."""
 SCORED = {name: mutant for mutants in SETS.values() for name, mutant in mutants.items()}
