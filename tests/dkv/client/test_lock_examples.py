@@ -70,7 +70,7 @@ async def test_the_executor_example_releases_the_lock_even_if_pool_threads_are_r
         return asyncio.wrap_future(next(threads).submit(function))
 
     monkeypatch.setattr(asyncio.get_running_loop(), "run_in_executor", run_in_next_thread)
-    process_order = run_example("def process_order", "upgrading.md")["process_order"]
+    process_order = run_example("def process_order", "old-versions.md")["process_order"]
     with Client(store.address, PATIENCE_S) as client:
         lock = client.lock("orders", ttl=600)
         for _ in range(2):
