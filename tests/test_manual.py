@@ -17,6 +17,7 @@ from tests.paths import DOCS, ROOT
 from tests.results_index import ENTRIES, kept_runs
 
 MANUAL = [ROOT / "README.md", *sorted(ROOT.glob("*/docs/**/*.md"))]
+INDEX = DOCS / "index.md"
 RUNS = kept_runs(ROOT / "results")
 PAGES = [*MANUAL, *sorted(ROOT.glob("results/*.md")), *sorted(page for run in RUNS for page in run.rglob("*.md"))]
 TOPS = ("dkv", "harness", "loadtests", "tests")
@@ -52,6 +53,33 @@ def test_broken_links_are_found(tmp_path: Path) -> None:
     page = tmp_path / "page.md"
     page.write_text("# A `b`: c\n```\n# comment\n```\n[1](page.md#a-b-c) [2](#comment) [3](gone.md)\n")
     assert broken_links(page) == ["#comment", "gone.md"]
+
+
+def test_the_readme_has_at_most_1100_words_and_35_links_with_its_pictures() -> None:
+    """Words are counted as by ``wc -w``. A picture counts as a link."""
+    text = (ROOT / "README.md").read_text()
+    assert len(text.split()) <= 1100
+    assert text.count("](") <= 35
+    assert re.findall(r"!\[.+?\]\(dkv/docs/pictures/(\w+)\.png\)", text) == ["live", "locust", "report"]
+
+
+def test_ci_installs_and_tests_with_the_readmes_first_two_commands() -> None:
+    start, test, *_ = re.findall(r"^```sh\n(.*)\n```", (ROOT / "README.md").read_text(), flags=re.MULTILINE)
+    (requirement,) = re.findall(r"pip install (.*?) && ", start)
+    script = (ROOT / ".ci/run").read_text()
+    assert re.search(rf"pip install .* {re.escape(requirement)}$", script, flags=re.MULTILINE)
+    assert f'"${{as_user[@]}}" {test} ||' in script
+
+
+def test_the_index_links_every_page_of_the_manual() -> None:
+    linked = {(DOCS / link).resolve() for link in re.findall(r"\]\(([^)#]+)", prose(INDEX))}
+    assert {page.resolve() for page in MANUAL} - linked == {(ROOT / "README.md").resolve(), INDEX.resolve()}
+
+
+def test_the_harness_help_and_the_index_agree_on_which_tool_measures_what() -> None:
+    table = re.findall(r"^\| \[`(\w+)`\]\S+ \| (.+) \|$", prose(INDEX), flags=re.MULTILINE)
+    assert [tool for tool, _ in table] == ["locust", "measure", "bench", "compare"]
+    assert re.findall(r"^ +(\w+)  +(.+)$", verbs.help or "", flags=re.MULTILINE) == table
 
 
 def test_each_result_directory_in_the_repository_is_linked_from_the_manual() -> None:

@@ -1,4 +1,4 @@
-"""The manual builds as a site by the README's command: whole, without a dead link, and usable without a network."""
+"""The manual builds as a site by the index's command: whole, without a dead link, and usable without a network."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ from tests.browser import browser, program
 pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parent.parent
+INDEX = ROOT / "dkv/docs/index.md"
 PLANTED = "# Planted\n\n[a page](no-such-page.md) [a heading](install.md#no-such-heading)\n"
 """A page with two dead links, which the navigation lacks. With it, one build also shows that the checks can fail."""
 
@@ -36,7 +37,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Site:
         shutil.copytree(ROOT / folder, checkout / folder, ignore=shutil.ignore_patterns("runs", "__pycache__"))
     shutil.copy(ROOT / "README.md", checkout)
     (checkout / "dkv/docs/planted.md").write_text(PLANTED)
-    (line,) = re.findall(r"^sphinx-build (.*)", (ROOT / "README.md").read_text(), flags=re.MULTILINE)
+    (line,) = re.findall(r"^sphinx-build (.*)", INDEX.read_text(), flags=re.MULTILINE)
     arguments = shlex.split(line, comments=True)
     command = [sys.executable, "-P", "-m", "sphinx", "--quiet", "--warning-file", "warnings.txt", *arguments]
     done = subprocess.run(command, cwd=checkout, capture_output=True, text=True)
@@ -64,6 +65,14 @@ def test_site_links_resolve_and_no_external_resource_is_loaded(site: Site) -> No
             if not target.is_file() or unquote(url.fragment) not in anchors.get(target, {""}):
                 dead.add((path.name, link))
     assert dead == {("planted.html", "no-such-page.md"), ("planted.html", "install.html#no-such-heading")}
+
+
+def test_the_navigation_has_the_index_and_its_pages_in_order(site: Site) -> None:
+    rows = "".join(re.findall(r"^\| \*\*.*", INDEX.read_text(), flags=re.MULTILINE))
+    pages = [INDEX.resolve(), *((INDEX.parent / link).resolve() for link in re.findall(r"\]\((.+?)\)", rows))]
+    expected = [str(page.relative_to(ROOT.resolve()).with_suffix(".html")) for page in pages]
+    shown = re.findall(r'class="toctree-l1"><a [^>]*href="([^"]+)"', (site.folder / "index.html").read_text())
+    assert [link for link in shown if not link.startswith("dkv/docs/site/")] == expected
 
 
 def test_the_reference_has_every_public_name(site: Site) -> None:

@@ -1,11 +1,12 @@
 """Sphinx's settings for the manual: ``sphinx-build -c dkv/docs/site . build/manual``, in the root of the checkout.
 
-The pages stay plain Markdown. The navigation is made from the README's table of pages, so there is only one such list.
+The pages stay plain Markdown. The navigation is made from the index's table of pages, so there is only one such list.
 """
 
 from __future__ import annotations
 
 import gc
+import posixpath
 import re
 import shutil
 import time
@@ -44,6 +45,7 @@ html_search_scorer = str(Path(__file__).with_name("scorer.js"))
 html_show_search_summary = False  # Its excerpts are fetched, which browsers refuse to a page from a file.
 html_show_copyright = False
 
+INDEX = "dkv/docs/index.md"
 REFERENCE = [f"dkv/docs/site/{name}" for name in ("client", "errors", "fixture", "adapters")]
 
 
@@ -56,17 +58,26 @@ def setup(app: Any) -> None:
 
 
 def add_navigation(app: Any, page: str, source: list[str]) -> None:
-    """Add a section to the manual's navigation for each row of the README's table of pages.
+    """Add a section to the manual's navigation for each row of the index's table of pages.
 
     The pages of stored runs, under ``results/``, are left out of the navigation and the search, and are reached only by
     links.
     """
     if page == root_doc:
-        for caption, links in re.findall(r"^\| \*\*(.+?)\*\* \|(.+)", source[0], flags=re.MULTILINE):
-            source[0] += _toctree(caption, [f"{a} <{b}>" for a, b in re.findall(r"\[(.+?)\]\((.+?)\)", links)])
+        source[0] += _toctree("Contents", [INDEX])
+        index = (app.srcdir / INDEX).read_text("utf-8")
+        app.env.note_dependency(INDEX)  # The navigation is made again when only the index has changed.
+        for caption, row in re.findall(r"^\| \*\*(.+?)\*\* \|(.+)", index, flags=re.MULTILINE):
+            links = re.findall(r"\[(.+?)\]\((.+?)\)", row)
+            source[0] += _toctree(caption, [f"{title} <{_from_root(link)}>" for title, link in links])
         source[0] += _toctree("Reference", REFERENCE)
     elif page.startswith("results/"):
         app.env.metadata[page].update(orphan=True, nosearch=True)
+
+
+def _from_root(link: str) -> str:
+    """Return the target of one of the index's links, as a path from the root of the checkout."""
+    return posixpath.normpath(posixpath.join(posixpath.dirname(INDEX), link))
 
 
 def _toctree(caption: str, entries: list[str]) -> str:
