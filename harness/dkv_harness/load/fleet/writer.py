@@ -7,7 +7,7 @@ lets the holder of a lock die too, and registers new instances for the others to
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing
 from functools import partial
 from itertools import count
 
@@ -103,25 +103,23 @@ class Writer:
                 due_s = self._due_s[series.name] = began_s + number * series.period_s
                 sleep(max(0, due_s - CLOCK.now_s()))
                 values = dict.fromkeys(series.keys, self.shape.value_of(number, due_s))
-                while not self._write(store, values, due_s):
+                while not self._write(store, partial(store.write, values), due_s):
                     sleep(RETRY_S)
+                self._report([Report(WRITE, CLOCK.now_s() - due_s, "")])
 
-    def _write(self, store: Store, values: dict[str, str], due_s: float) -> bool:
-        code = ""
-        try:
-            with self._writing(store):
-                store.write(values)
-        except Failed as failure:
-            code = failure.code
-        self._report([Report(WRITE, CLOCK.now_s() - due_s, code)])
-        return not code
+    def _write(self, store: Store, write: Callable[[], object], since_s: float) -> bool:
+        """Call ``write``, and return whether it succeeded. A failure is reported with its wait since ``since_s``.
 
-    @contextmanager
-    def _writing(self, store: Store) -> Iterator[None]:
-        """Note that a write waits. After a failure, that lasts until the same client's next success."""
+        The client ``store`` counts as waiting until its next success.
+        """
         self._unanswered_s.setdefault(store, CLOCK.now_s())
-        yield
+        try:
+            write()
+        except Failed as failure:
+            self._report([Report(WRITE, CLOCK.now_s() - since_s, failure.code)])
+            return False
         del self._unanswered_s[store]
+        return True
 
     def _keep_dying(self) -> None:
         shape = self.shape
@@ -137,14 +135,9 @@ class Writer:
         """Leave a key or a lock behind by ``write``, which returns its TTL. Return whether that succeeded."""
         sent_s = CLOCK.now_s()
         expiries.sent(key, self.shape.ttl_s, sent_s)
-        try:
-            with self._writing(store):
-                expiries.acknowledged(key, write())
-        except Failed as failure:
-            del self._unanswered_s[store]  # It is not resent, and the next death may be far off.
-            self._report([Report(WRITE, CLOCK.now_s() - sent_s, failure.code)])
-            return False
-        return True
+        has_died = self._write(store, lambda: expiries.acknowledged(key, write()), sent_s)
+        self._unanswered_s.pop(store, None)  # A failed write is not resent, and the next death may be far off.
+        return has_died
 
     def _watch_expiries(self) -> None:
         def on_open() -> None:
@@ -197,15 +190,7 @@ class Writer:
             for number in count(1):
                 due_s = began_s + number * period_s
                 sleep(max(0, due_s - CLOCK.now_s()))
-                while not self._register(store, f"{shape.new_peers}{number}", shape.value_of(number, due_s)):
+                value = shape.value_of(number, due_s)
+                register = partial(store.write_expiring, f"{shape.new_peers}{number}", value, shape.ttl_s)
+                while not self._write(store, register, CLOCK.now_s()):
                     sleep(RETRY_S)
-
-    def _register(self, store: Store, key: str, value: str) -> bool:
-        sent_s = CLOCK.now_s()
-        try:
-            with self._writing(store):
-                store.write_expiring(key, value, self.shape.ttl_s)
-        except Failed as failure:
-            self._report([Report(WRITE, CLOCK.now_s() - sent_s, failure.code)])
-            return False
-        return True
