@@ -1,6 +1,7 @@
 """An event's row lasts as long as its outage, and the running page follows that outage."""
 
 import math
+import re
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -104,10 +105,32 @@ def test_the_live_event_table_shows_all_failures_and_the_growing_stall_during_an
         assert rows[1].is_unfinished is (now_s < 27)
 
 
-def test_the_top_of_the_page_shows_the_stall_and_failures_of_the_latest_event() -> None:
+def test_the_top_of_the_page_shows_the_stall_and_failures_of_a_lasting_event() -> None:
     [now_s] = played(ledger := Ledger(0), refusing(5.25, math.inf), 8.25)
     lasting = EventWindow("kill <n1>", 5, 5.25)
-    markup = page.latest_event(RunningTable(ledger).rows([QUIET, lasting, EventWindow("heal")], now_s))
+    markup = page.worst_event(RunningTable(ledger).rows([QUIET, lasting, EventWindow("heal")], now_s))
     assert "Event 1, kill &lt;n1&gt;:" in markup
     assert "stall 3.00 s, 60 failures so far" in markup
     assert 'href="#dkv-events"' in markup
+
+
+def text_of(markup: str) -> str:
+    return re.sub("<[^>]*>", "", markup)
+
+
+def test_the_top_of_the_page_shows_an_outage_and_not_only_its_repair() -> None:
+    [now_s] = played(ledger := Ledger(0), refusing(5.25, 22), 30)
+    windows = lengthening_of(ledger).windows([QUIET, KILL, START], now_s)
+    for rows in (RunningTable(ledger).rows(windows, now_s), table.rows(ledger, [], windows, KILL.from_s)):
+        assert text_of(page.worst_event(rows)) == (
+            "Worst: event 1, kill: stall 16.8 s, 295 failures "
+            "Latest: event 2, start: stall 2.01 s, 40 failures Table of events"
+        )
+
+
+def test_the_top_of_the_page_shows_the_latest_event_once_if_it_is_the_worst() -> None:
+    played_s = played(ledger := Ledger(0), lambda due_s: refusing(*((6, 7) if due_s < 10 else (21, 24)))(due_s), 30)
+    rows = RunningTable(ledger).rows([QUIET, KILL, START], *played_s)
+    assert text_of(page.worst_event(rows)) == (
+        "Worst: event 2, start: stall 3.01 s, 60 failures Table of events (80 failures in all)"
+    )

@@ -118,22 +118,30 @@ def refusal(reason: str, last_section: str) -> str:
     return banner("The test did not start", [reason, *below]) + last_section
 
 
-def latest_event(rows: Sequence[EventResult]) -> str:
-    """Render the latest event's stall and failures, with a link to the table, which is below Locust's statistics."""
-    begun = [(row.window.at_s, number) for number, row in enumerate(rows) if number and row.window.at_s]
+def worst_event(rows: Sequence[EventResult]) -> str:
+    """Render the stall and failures of the worst event so far, and of the latest if that is another.
+
+    It links to the table, which is below Locust's statistics.
+    """
+    begun = [place for place, row in enumerate(rows) if place and row.window.at_s]
     if not begun:
         return ""
-    _, number = max(begun)
-    row = rows[number]
+    begun.sort(key=lambda place: rows[place].window.at_s)
+    worst = max(begun, key=lambda place: (rows[place].stall_ms or 0, rows[place].failed))
+    shown = {worst: "Worst: "} if len(begun) > 1 else {worst: ""}
+    shown.setdefault(begun[-1], "Latest: ")
+    events = "".join(_event_cost(label, place, rows[place]) for place, label in shown.items())
+    failed = sum(row.failed for _, row in numbered(rows))
+    in_all = f" ({counted(failed, 'failure')} in all)" if failed > sum(rows[place].failed for place in shown) else ""
+    return f'<div class="dkv"><p class="worst">{events}<a href="#dkv-events">Table of events{in_all}</a></p></div>'
+
+
+def _event_cost(label: str, place: int, row: EventResult) -> str:
+    name = f"{label}{row.window.name_at(place)}".capitalize()
+    title = escape(row.window.title)
     stall = "no requests" if row.stall_ms is None else f"stall {wording.duration(row.stall_ms)}"
-    costs = f"{stall}, {counted(row.failures.total(), 'failure')}{' so far' if row.is_unfinished else ''}"
-    failed = sum(each.failures.total() for _, each in numbered(rows))
-    in_all = f" ({counted(failed, 'failure')} in all)" if failed > row.failures.total() else ""
-    name = row.window.name_at(number).capitalize()
-    return (
-        f'<div class="dkv"><p class="latest"><span>{name}, {escape(row.window.title)}:</span> '
-        f'<b>{costs}</b> <a href="#dkv-events">Table of events{in_all}</a></p></div>'
-    )
+    cost = f"{stall}, {counted(row.failed, 'failure')}{' so far' if row.is_unfinished else ''}"
+    return f'<span><span title="{title}">{name}, {title}:</span> <b>{cost}</b></span> '
 
 
 def cause_line(result: Result) -> str:

@@ -612,7 +612,7 @@ class CoordinatingRun(Run):
             top = page.banner("Failing", [*map(str, self._crashes()), *missed])
             top += page.banner("Not applied", [*self._warnings, *self._undone_edits], page.AMBER)
             top += page.banner("Warning", fault_warnings(self._faults), page.AMBER)
-        top += page.latest_event(rows)
+        top += page.worst_event(rows)
         result = self.verdict.result if self.verdict else None
         section = page.section(
             self.timeline, rows, result, is_closed_loop=self.plan.is_closed_loop, conditions=self.cluster.conditions
