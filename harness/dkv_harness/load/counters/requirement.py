@@ -284,6 +284,8 @@ def of_event(term: Term, cost: EventResult) -> float | None:
         stalls_ms = (ms for route, ms in cost.stalls_ms.items() if term.name in spellings(*route))
         return in_unit(max(stalls_ms, default=None), term)
     requests = cost.requests + cost.failed_later
+    if cost.is_unfinished and term.measure == FAILURES:  # Its requests are not counted yet, so it has no share.
+        return None if term.unit else cost.failed + cost.failed_later
     if not requests and term.measure not in EVENT_TIMES:
         return None
     column = EVENT_COLUMNS[term.measure]

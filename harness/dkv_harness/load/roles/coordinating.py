@@ -22,7 +22,7 @@ from dkv_harness.load.clients import missing_credentials
 from dkv_harness.load.cluster import polling, usage
 from dkv_harness.load.cluster.preload import Preload
 from dkv_harness.load.counters.ledger import Users
-from dkv_harness.load.counters.requirement import REQUESTS, check_names, missed_so_far, verdict_lines
+from dkv_harness.load.counters.requirement import REQUESTS, check_names
 from dkv_harness.load.counters.timeline import Timeline
 from dkv_harness.load.counters.window import BY_LOCUST, Window
 from dkv_harness.load.events.course import Course
@@ -46,7 +46,7 @@ from dkv_harness.load.roles.run_state import Run
 from dkv_harness.load.roles.run_timer import RunTimer
 from dkv_harness.load.roles.sending import SendingRun
 from dkv_harness.load.roles.workers import BRIEFING, EXCEPTIONS, LEDGER, RESET, Briefing, Workers
-from dkv_harness.load.verdict import blind_spots, differences, screen
+from dkv_harness.load.verdict import blind_spots, differences, screen, so_far
 from dkv_harness.load.verdict.judging import Happened, fault_warnings, judge
 from dkv_harness.load.verdict.screen import Rank
 from dkv_harness.load.verdict.verdict import Cause, Reason, Verdict
@@ -595,7 +595,7 @@ class CoordinatingRun(Run):
     def section(self) -> str:
         """Render dkv's section of the web UI and of the HTML reports.
 
-        While a test runs, it shows the requirements that were already violated.
+        While a test runs, it shows the guarantees and requirements that were already violated.
         """
         if self.refusal:
             return page.refusal(self.refusal, self._last_section)
@@ -608,7 +608,7 @@ class CoordinatingRun(Run):
             if self.is_running:
                 self._note_open_requests()
             rows = self._events.rows_so_far()
-            missed = verdict_lines(missed_so_far(self.plan.terms, rows))
+            missed = so_far.missed(self.ledger, self.plan, rows)
             top = page.banner("Failing", [*map(str, self._crashes()), *missed])
             top += page.banner("Not applied", [*self._warnings, *self._undone_edits], page.AMBER)
             top += page.banner("Warning", fault_warnings(self._faults), page.AMBER)
