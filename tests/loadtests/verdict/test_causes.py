@@ -152,7 +152,7 @@ def test_cpu_use_by_other_programs_causes_a_warning_but_does_not_change_the_exit
 
 def test_the_terminal_output_names_the_resources_that_could_not_be_measured():
     cause, unseen = (line.text for line in profile_text.terminal_lines(remote_test(0).result))
-    assert cause.startswith("cause: unclear")
+    assert cause == "cause: unclear"
     assert unseen.startswith("not seen: the disk and network of db1:1")
     assert "on the nodes' hosts" in unseen
 

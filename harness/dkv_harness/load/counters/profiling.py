@@ -10,11 +10,14 @@ from dkv_harness.load.counters.bottleneck import Cores
 from dkv_harness.load.counters.requirement import Term
 from dkv_harness.load.counters.resources import Quantity, Reading, Resources, at_most_all
 from dkv_harness.load.counters.window import Window
-from dkv_harness.results.causes import Concentration, Diagnosis, NodeProfile, Profile
+from dkv_harness.results.causes import Concentration, Diagnosis, Limiter, NodeProfile, Profile
 from dkv_harness.results.diagnosis.order import diagnose
-from dkv_harness.results.event_result import EventWindow
+from dkv_harness.results.event_result import STALL_MARGIN_MS, EventResult
 from dkv_harness.results.request_log import Alike
 from dkv_harness.runtime.node_names import listed
+
+REPAIRS = ("start", "resume", "heal", "up")
+"""The commands that end a fault. Their slow requests are mostly the end of that fault's outage."""
 
 
 def of_locust(window: Window) -> Iterator[Reading]:
@@ -71,19 +74,51 @@ class Evidence:
 
     names: Mapping[str, str] = field(default_factory=dict)
     """The nodes' names by their addresses."""
-    events: Sequence[EventWindow] = ()
+    rows: Sequence[EventResult] = ()
+    """The table of events. Its first row is the quiet window."""
     requests: Callable[[], Iterable[Alike]] = tuple
     resources: Resources = field(default_factory=Resources)
 
 
 def diagnosis_of(window: Window, profile: Profile, terms: Sequence[Term], level: str, evidence: Evidence) -> Diagnosis:
-    """Diagnose the cause of a measurement window's slow requests. ``level`` is the consistency level of the reads."""
+    """Diagnose the cause of a measurement window's slow requests. ``level`` is the consistency level of the reads.
+
+    If events are to blame, the diagnosis is about the one with the longest stall. The exception is a fault that has
+    most slow requests and a measured cause, such as a slow disk, which a short failover must not hide.
+    """
     focus = slow_requests.focus_of(window, terms)
     if focus is None:
         return diagnose(profile, None, mean_ms=None)
     slow = slow_requests.describe(focus, window, level, evidence.names)
-    if found := slow_requests.event_of(focus, evidence.requests(), evidence.events):
-        event, share = found
-        during = Profile(nodes=evidence.resources.of_nodes(event.from_s, event.to_s or window.ended_s))
-        slow = replace(slow, node=None, event=Concentration(event.title, share, event.nodes, during))
-    return diagnose(profile, slow, mean_ms=window.latencies.mean_ms(), rate_per_s=window.rate_per_s)
+    events = [row.window for row in evidence.rows[1:]]
+    shares, concentrated = slow_requests.by_event(focus, evidence.requests(), events)
+
+    def diagnosis_in(index: int | None) -> Diagnosis:
+        located = slow
+        if index is not None:
+            event = events[index]
+            during = Profile(nodes=evidence.resources.of_nodes(event.from_s, event.to_s or window.ended_s))
+            located = replace(slow, node=None, event=Concentration(event.title, shares[index], event.nodes, during))
+        return diagnose(profile, located, mean_ms=window.latencies.mean_ms(), rate_per_s=window.rate_per_s)
+
+    found = diagnosis_in(concentrated)
+    is_unclear = found.cause is Limiter.UNCLEAR
+    if concentrated is None:  # Requests that fail at once are an outage, but are not slow.
+        is_due_to_stall = is_unclear and not focus.measure and _has_unusual_stall(evidence.rows)
+    else:
+        is_due_to_stall = is_unclear or events[concentrated].command.replace(",", " ").split()[0] in REPAIRS
+    return diagnosis_in(_longest_stall(evidence.rows[1:])) if is_due_to_stall else found
+
+
+def _longest_stall(rows: Sequence[EventResult]) -> int:
+    """Return the index of the row with the longest stall. Of several endless ones, the earliest is the longest."""
+    return max(range(len(rows)), key=lambda index: (rows[index].stall_ms or 0, -rows[index].window.at_s))
+
+
+def _has_unusual_stall(rows: Sequence[EventResult]) -> bool:
+    """Whether an event's stall was clearly longer than that of the quiet window."""
+    usual_ms = rows[0].stall_ms if rows else None
+    if usual_ms is None:
+        return False
+    least_ms = max(slow_requests.CONCENTRATION_MIN * usual_ms, usual_ms + STALL_MARGIN_MS)
+    return any((row.stall_ms or 0) > least_ms for row in rows[1:])

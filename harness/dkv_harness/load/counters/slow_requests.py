@@ -13,6 +13,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
+from typing import NamedTuple
 
 from dkv_harness.load.counters.latency import Latencies
 from dkv_harness.load.counters.requirement import Finding, Term, judge
@@ -163,12 +164,17 @@ def _node_of(slow: int, slow_by_node: Counter[str], all_by_node: Counter[str]) -
     return None
 
 
-def event_of(
-    focus: Focus, requests: Iterable[Alike], events: Sequence[EventWindow]
-) -> tuple[EventWindow, float] | None:
-    """Return the event in whose window the slow requests are concentrated, with its share of them."""
+class ByEvent(NamedTuple):
+    """Each event's share of the slow requests, and the index of the event in which they are concentrated, if any."""
+
+    shares: Sequence[float] = ()
+    concentrated: int | None = None
+
+
+def by_event(focus: Focus, requests: Iterable[Alike], events: Sequence[EventWindow]) -> ByEvent:
+    """Divide the slow requests among the events in whose windows they were due."""
     if not events:
-        return None
+        return ByEvent()
     slow = Counter[int | None]()
     every = Counter[int | None]()
     window_at = lru_cache(1)(lambda at_s: _window_at(at_s, events))
@@ -178,12 +184,10 @@ def event_of(
             every[number] += alike.number
             if alike.took_s * 1e6 >= focus.from_us:
                 slow[number] += alike.number
-    worst = max(range(len(events)), key=slow.__getitem__)
-    if slow[worst] >= EVENT_SHARE_MIN * slow.total() and _stands_out(
-        slow[worst], every[worst], slow[None], every[None]
-    ):
-        return events[worst], slow[worst] / slow.total()
-    return None
+    shares = [slow[number] / max(1, slow.total()) for number in range(len(events))]
+    most = shares.index(max(shares))
+    is_concentrated = shares[most] >= EVENT_SHARE_MIN and _stands_out(slow[most], every[most], slow[None], every[None])
+    return ByEvent(shares, most if is_concentrated else None)
 
 
 def _window_at(at_s: float, events: Sequence[EventWindow]) -> int | None:

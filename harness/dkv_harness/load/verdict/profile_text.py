@@ -15,7 +15,7 @@ def terminal_lines(result: Result) -> list[Line]:
     may have a warning.
     """
     profile = result.profile
-    if not (profile.nodes or profile.unseen) and result.diagnosis.cause is Limiter.UNCLEAR:
+    if not (profile.nodes or profile.unseen) and result.diagnosis.cause is Limiter.UNCLEAR and not result.diagnosis.event:
         return []
     found = lines(Rank.FIGURES, cause(result))
     if profile.unseen:
@@ -31,7 +31,13 @@ def terminal_lines(result: Result) -> list[Line]:
 
 
 def cause(result: Result) -> str:
-    return f"cause: {result.diagnosis.cause}; {result.diagnosis.sentence}"
+    """Return the line ``cause``. It names a measured cause, or else the event that is to blame, if there is one."""
+    diagnosis = result.diagnosis
+    if diagnosis.cause is not Limiter.UNCLEAR:
+        return f"cause: {diagnosis.cause}; {diagnosis.sentence}"
+    if diagnosis.event:
+        return f"cause: the event {diagnosis.event}, which had the longest stall"
+    return f"cause: {diagnosis.cause}"
 
 
 def unseen(profile: Profile) -> str:
