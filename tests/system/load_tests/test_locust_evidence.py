@@ -125,10 +125,14 @@ def test_the_web_ui_keeps_the_run_time_after_an_edit_and_the_results_after_a_ref
         saved = kept(tmp_path)
         wait(lambda: "At the test" in page.section())
         last = page.section()
-        for _ in range(2):
-            page.submit(dkv_events="kill leeder")
-            wait(lambda: "did not start" in page.section())
+        statistics = page.ask("/stats/requests/csv")
+        assert "kv:" in statistics
+        for typo in ("leeder", "folower"):
+            page.submit(dkv_events=f"kill {typo}")
+            wait(lambda typo=typo: re.search(f"did not start.*{typo}", page.section()))
             assert page.section().endswith(last)
+            assert page.ask("/stats/requests/csv") == statistics
+            assert re.search(r'"requests_statistics": \[{[^}]*"name": "kv:', page.ask("/stats/report"))
     assert saved.results[0].load.observed.ending is Ending.RUN_TIME
     expected = {"--users": "2", "--run-time": "6s", "--dkv-rate": "20 then 40", "--dkv-level": "weak"}
     assert expected.items() <= saved.manifest["settings"].items()

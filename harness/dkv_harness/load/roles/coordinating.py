@@ -41,6 +41,7 @@ from dkv_harness.load.patches.raised import DEFECT, RAISED
 from dkv_harness.load.patches.runners import runner_of
 from dkv_harness.load.roles import exceptions, summary, worker_clock
 from dkv_harness.load.roles.keeping import Keeper
+from dkv_harness.load.roles.last_statistics import LastStatistics
 from dkv_harness.load.roles.observing import Observer
 from dkv_harness.load.roles.run_state import Run
 from dkv_harness.load.roles.run_timer import RunTimer
@@ -92,6 +93,8 @@ class CoordinatingRun(Run):
         super().__init__(environment)
         self._last_section = ""
         """The page's section on the last test that was judged. A refused start leaves it on the page."""
+        self._last_statistics: LastStatistics | None = None
+        """Locust's statistics from before the page's Start, until the new test has begun."""
         self.refusal = ""
         """Why the last test did not start."""
         self.verdict: Verdict | None = None
@@ -164,6 +167,8 @@ class CoordinatingRun(Run):
             except BaseException:
                 self._phase = Phase.OVER
                 raise
+            finally:
+                self._last_statistics = None
             self._phase = Phase.MEASURING
 
     @property
@@ -235,6 +240,8 @@ class CoordinatingRun(Run):
     def _refuse(self, error: str) -> None:
         """Abort the test before any load, by killing the greenlet that starts it."""
         super()._refuse(error)
+        if self._last_statistics and self._last_section:
+            self._last_statistics.restore()
         self.refusal = error
         self.end()
         raise GreenletExit
@@ -247,6 +254,7 @@ class CoordinatingRun(Run):
         has_run_time = bool(form.get("run_time"))
         if self._phase in (Phase.IDLE, Phase.OVER):
             self._timer.note_start_form(has_run_time=has_run_time)
+            self._last_statistics = LastStatistics(self.environment)
             return
         self._undone_edits.clear()
         if has_run_time:
