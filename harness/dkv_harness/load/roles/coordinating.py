@@ -529,6 +529,7 @@ class CoordinatingRun(Run):
             names=self.cluster.names(),
             faults=self._faults,
             caveats=[*self._caveats()],
+            fleet=self._observer.fleet(is_over=True),
         )
 
     def _caveats(self) -> Iterator[Caveat]:
@@ -625,8 +626,9 @@ class CoordinatingRun(Run):
         section = page.section(
             self.timeline, rows, result, is_closed_loop=self.plan.is_closed_loop, conditions=self.cluster.conditions
         )
-        fleet = self._observer.record.observed.fleet
-        return page.headline(self.timeline.headline, is_over=self.verdict is not None, fleet=fleet) + top + section
+        is_over = self.verdict is not None
+        fleet = self._observer.fleet(is_over=is_over)
+        return page.headline(self.timeline.headline, is_over=is_over, fleet=fleet) + top + section
 
 
 def _logged(sentences: Iterable[str]) -> list[str]:

@@ -6,7 +6,7 @@ It runs in the Locust master, or in the only process.
 from __future__ import annotations
 
 from argparse import Namespace
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -19,6 +19,7 @@ from dkv_harness.load.counters.ledger import Ledger
 from dkv_harness.load.counters.stopped_users import StoppedUsers
 from dkv_harness.load.events.course import Course
 from dkv_harness.load.fleet.shape import shape_of
+from dkv_harness.load.fleet.sizes import Sizes
 from dkv_harness.load.options import flags
 from dkv_harness.load.pacing import choices
 from dkv_harness.load.patches import runners
@@ -44,6 +45,7 @@ class Observer:
         self._environment = environment
         self._timer = timer
         self._stopped = StoppedUsers()
+        self._sizes = Sizes()
         self._options = options
         self._asked = Asked()
         self._observed = Observed()
@@ -93,19 +95,28 @@ class Observer:
         self._stopped.note(CLOCK.now_s(), self._target_users, running)
         self._note(users=max(self._observed.users, running), stopped_users=self._stopped.count)
         if self._observed.fleets:
-            self._note(instances=max(self._observed.instances, self._running_instances()))
+            self._sizes.running = self._running_instances()
+            self._note(instances=max(self._observed.instances, self._sizes.running))
         self._ask(users=max(self._target_users, self._asked.users if self._asked.shape else 0))
         return running
 
     def _running_instances(self) -> int:
         runner = runner_of(self._environment)
-        counts = getattr(runner, "reported_user_classes_count", None) or runner.user_classes_count
-        return sum(counts.get(name, 0) for name in self._observed.fleets)
+        return self._instances_among(getattr(runner, "reported_user_classes_count", None) or runner.user_classes_count)
+
+    def _instances_among(self, users_by_class: Mapping[str, int]) -> int:
+        return sum(users_by_class.get(name, 0) for name in self._observed.fleets)
 
     def note_spawned(self, users: int) -> None:
         self.count_users()
         self.spawned_users = max(self.spawned_users, users)
         self._completed_users = max(self._completed_users, self._target_users)
+        if self._observed.fleets and not self._asked.shape:  # A load shape changes the size every second.
+            self._sizes.note_spawned(self._instances_among(runner_of(self._environment).target_user_classes_count))
+
+    def fleet(self, *, is_over: bool) -> str:
+        """Return the fleet's size and rate in words, or "" if the test has no fleet."""
+        return self._sizes.describe(self._observed, is_over=is_over)
 
     def note_stop(self, plan: flags.Plan, course: Course, *, has_error: bool) -> None:
         """Record how the test ends. Call it from a ``test_stopping`` listener.

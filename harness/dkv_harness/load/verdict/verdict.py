@@ -112,6 +112,8 @@ class Verdict:
     allowed_failures: str = ""
     """Why the test passes although requests failed."""
     elections: int | None = None
+    fleet: str = ""
+    """The size and the rate of the test's fleets in words, or "" if it had none."""
 
     def differing(self, subject: Subject) -> str:
         """Return the observed and the asked value, such as "6 of 500 users", or "" if they do not differ."""
@@ -121,10 +123,6 @@ class Verdict:
     def event_rows(self) -> list[EventResult]:
         """The table of events as it is shown and kept, with one row for all repetitions of an event."""
         return repetitions.summarised(self.costs)
-
-    @property
-    def fleet(self) -> str:
-        return self.load.observed.fleet if self.load else ""
 
     @property
     def warnings(self) -> list[str]:
