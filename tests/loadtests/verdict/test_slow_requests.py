@@ -120,6 +120,44 @@ def test_a_stall_is_not_blamed_on_the_disk(stalled, expected):
     assert found(requests, {"all": {Quantity.FSYNC: 0.0026}}, windows=EVENTS) == expected
 
 
+def test_the_diagnosis_keeps_its_numbers_although_the_line_names_only_the_event():
+    result = result_of([("kv:set", "n1", 1000, 4), ("kv:set", "n2", 50, 655, 4.1)], {}, windows=EVENTS)
+    assert profile_text.cause(result) == "cause: the event pause leader (n1), which had the longest stall"
+    assert result.diagnosis.sentence == (
+        "writes had a time-weighted median latency of 655 ms; "
+        "100% of the writes of 328 ms or more came with the event pause leader (n1)"
+    )
+
+
+SLOW_DISK = {"all": {Quantity.FSYNC: 0.4}}
+
+
+@pytest.mark.parametrize(
+    ("second", "means", "expected"),
+    [
+        ("resume all", {}, "unclear pause leader (n1)"),
+        ("start all, by hand", SLOW_DISK, "disk pause leader (n1)"),
+        ("up, by hand", SLOW_DISK, "disk pause leader (n1)"),
+        ("add", {}, "unclear pause leader (n1)"),
+        ("slow-disk all 400ms", SLOW_DISK, "disk slow-disk all 400ms"),
+    ],
+)
+def test_the_event_with_the_longest_stall_is_named_unless_a_later_fault_has_a_measured_cause(second, means, expected):
+    requests = [("kv:set", "n1", 1000, 4), ("kv:set", "n2", 1, 3000, 5), ("kv:set", "n2", 90, 655, 8.1)]
+    diagnosis = result_of(requests, means, windows=[*EVENTS[:2], EventWindow(second, 8, 8, 12)]).diagnosis
+    assert f"{diagnosis.cause} {diagnosis.event}" == expected
+
+
+@pytest.mark.parametrize(("outage_s", "event"), [(3, "pause leader (n1)"), (0.1, "")])
+def test_an_outage_is_named_although_its_requests_failed_at_once(outage_s, event):
+    ledger = Ledger(0)
+    ledger.keeps_requests = True
+    for due_s in (step / 50 for step in range(50 * SECONDS)):
+        ledger.note(due_s + 0.004, 0.004, "POST", "kv:set", "UNREACHABLE" if 4.5 < due_s < 4.5 + outage_s else "")
+    ledger.advance(SECONDS)
+    assert judge(ledger, Happened(windows=EVENTS), Plan()).result.diagnosis.event == event
+
+
 @pytest.mark.parametrize(("throttled", "cause"), [("n1", "node-cpu"), ("n3", "unclear")])
 def test_a_throttled_node_is_the_cause_only_if_requests_depend_on_it(throttled, cause):
     assert result_of([("kv:set", "n1", 100, 70)], {throttled: {Quantity.THROTTLED: 0.7}}).diagnosis.cause == cause

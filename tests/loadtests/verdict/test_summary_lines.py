@@ -3,7 +3,6 @@
 import math
 import re
 from dataclasses import replace
-from itertools import accumulate
 from random import Random
 
 import pytest
@@ -110,20 +109,8 @@ def of_requests(log):
     yield "load generator: #% of a core; 99% of the requests were sent within # of schedule", 25, late_s
 
 
-def of_cause(log, measure):
-    _, reads = kinds(log)
-    if measure:
-        per_cent = {"p99": 99, "max": 100}[measure]
-        latency_s, from_s = percentile_s(reads, per_cent), percentile_s(log, per_cent) / 2
-    else:
-        times_s = sorted(each.took_s for each in reads)
-        half_s = sum(times_s) / 2
-        latency_s = next(took_s for took_s, sum_s in zip(times_s, accumulate(times_s), strict=True) if sum_s >= half_s)
-        from_s = latency_s / 2
-    slow = [each for each in reads if each.took_s >= from_s]
-    share = 100 * sum(4.75 <= each.began_s < 11 for each in slow) / len(slow)
-    text = f"cause: unclear; reads had a {measure or 'time-weighted median'} latency of #; "
-    yield text + "#% of the reads of # or more came with the event restart n1", latency_s, share, from_s
+def of_cause():
+    yield ("cause: the event restart n1, which had the longest stall",)
     yield "busiest node a: CPU #%, fsync #", 10, 0.002
 
 
@@ -172,7 +159,7 @@ def value_of(text):
 @pytest.mark.parametrize(("seed", "measure"), [(1, ""), (2, "p99"), (3, "max")])
 def test_each_number_in_the_summary_matches_a_calculation_from_the_request_log(seed, measure, folds):
     log, printed = played(seed, "stall<1s,failures<1%" + (measure and f",{measure}<20ms"), folds=folds)
-    expected = [*of_requests(log), *of_cause(log, measure), *of_events(log), *of_verdict(log, measure)]
+    expected = [*of_requests(log), *of_cause(), *of_events(log), *of_verdict(log, measure)]
     for line, (text, *numbers) in zip(filter(None, printed), expected, strict=True):
         found = re.fullmatch(NUMBER.join(map(re.escape, text.split("#"))), " ".join(line.split()))
         assert found, (line, text)
