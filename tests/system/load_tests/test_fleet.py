@@ -122,10 +122,14 @@ def test_the_web_ui_shows_the_fleet_size_and_the_latency_of_each_request_name(on
         wait(lambda: ask("/"))
         for size in (5, 3):
             ask("/swarm", user_count=size, spawn_rate=size)
-            wait_until_shown(f"under a fleet of {size} instances")
+            wait_until_shown(f"under a fleet of {size} instances, ")
             wait_until_shown("Longest latency by name")
+            if size == 3:
+                ask("/swarm", user_count=2, spawn_rate=2)
+                wait_until_shown("under a fleet of 2 instances (3 before)")
             assert ask("/stop", now=1) or ask("/stop")  # Older versions of Locust take a GET.
             wait_until_shown("PASSED")
+    assert "a fleet of 2 instances (3 before), " in (tmp_path / "told").read_text()
 
 
 @pytest.mark.parametrize(
