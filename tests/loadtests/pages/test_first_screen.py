@@ -13,6 +13,7 @@ import pytest
 from dkv_harness.load.counters.timeline import JOINS, LEADS, Condition, Headline, Span, Timeline
 from dkv_harness.load.pages import chart, lanes, marks, page
 from dkv_harness.load.pages.drawing import GREEN, GREY, PURPLE, RED, WIDTH, Axis
+from dkv_harness.results import fleet_rows
 from dkv_harness.results.event_result import EventResult, EventWindow
 from dkv_harness.survey.survey import Health
 
@@ -164,26 +165,61 @@ def test_usage_charts_and_explanations_are_collapsed_but_skipped_events_are_visi
     assert [words in visible for words in (">Users<", "Stall: ", "is left out")] == [False, False, True]
 
 
-@pytest.mark.slow
-@pytest.mark.skipif(program() is None, reason="no Chromium is installed")
-def test_an_expanded_section_stays_expanded_after_a_refresh(tmp_path: Path) -> None:
-    section = json.dumps(page.section(timeline_of(["n1"]), rows_at(110)))
-    server = f"let replies = 0; fetch = async () => new Response({section} + `<p id=reply${{++replies}}></p>`);"
-    path = tmp_path / "page.html"
+def refreshing_page(folder: Path, section: str) -> str:
+    """Return the URL of a live page that gets this section, with another element ``reply…`` at each refresh."""
+    reply = json.dumps(section) + " + `<p id=reply${++replies}></p>`"
+    server = f"let replies = 0; fetch = async () => new Response({reply});"
+    path = folder / "page.html"
     head = page.with_section("<body></body>", '<div id="dkv"></div>', "locust.css")
     path.write_text(f'<meta charset="utf-8">{head}<script>{server}</script>', "utf-8")
+    return path.as_uri()
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(program() is None, reason="no Chromium is installed")
+def test_an_expanded_section_and_the_keyboards_focus_outlast_a_refresh(tmp_path: Path) -> None:
+    rows = rows_at(110)
+    url = refreshing_page(tmp_path, page.worst_event(rows) + page.section(timeline_of(["n1"]), rows))
 
     async def opened() -> list[str]:
         async with browser(program() or "") as tab:
             await tab.open(1024, 768)
-            await tab.visit(path.as_uri(), "document.querySelector('#dkv-usage')")
-            shown = await tab.evaluate(
-                "document.querySelector('#dkv-usage summary').click(), document.querySelector('[id^=reply]').id"
-            )
-            await tab.until(f"!document.getElementById('{shown}')")
+            await tab.visit(url, "document.querySelector('#dkv-usage')")
+            await tab.evaluate("document.querySelector('#dkv-usage summary').click()")
+            for selector in ("#dkv-usage summary", ".worst a"):
+                element = f"document.querySelector('{selector}')"
+                shown = await tab.evaluate(f"{element}.focus(), document.querySelector('[id^=reply]').id")
+                await tab.until(f"!document.getElementById('{shown}')")
+                assert await tab.evaluate(f"document.activeElement === {element}"), selector
             return await tab.evaluate("[...document.querySelectorAll('details[open]')].map(each => each.id)")
 
     assert asyncio.run(opened()) == ["dkv-usage"]
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(program() is None, reason="no Chromium is installed")
+def test_a_refusal_is_shown_whole_and_does_not_shrink_a_fleets_chart(tmp_path: Path) -> None:
+    timeline = timeline_of(["n1", "n2", "n3", "n4", "n5"])
+    for name in ("flag", "deploy"):
+        timeline.by_name.succeeded(110, (name, fleet_rows.METHOD), 5)
+    section = page.section(timeline, rows_at(110))
+    assert chart.BY_NAME in section
+    url = refreshing_page(tmp_path, page.refusal("a long reason " * 40, section))
+    measure = """(() => {
+      const banner = document.querySelector('.banner');
+      const scale = document.querySelector('#dkv-timeline svg').getScreenCTM().a;
+      return [banner.scrollHeight - banner.clientHeight, scale];
+    })()"""
+
+    async def measured() -> list[float]:
+        async with browser(program() or "") as tab:
+            await tab.open(1024, 768)
+            await tab.visit(url, "document.querySelector('#dkv-timeline')")
+            return await tab.evaluate(measure)
+
+    hidden, scale = asyncio.run(measured())
+    assert hidden == 0
+    assert scale * WIDTH > 950, "the chart is as wide as the page"
 
 
 @pytest.mark.slow

@@ -15,7 +15,11 @@ def terminal_lines(result: Result) -> list[Line]:
     may have a warning.
     """
     profile = result.profile
-    if not (profile.nodes or profile.unseen) and result.diagnosis.cause is Limiter.UNCLEAR and not result.diagnosis.event:
+    if (
+        not (profile.nodes or profile.unseen)
+        and result.diagnosis.cause is Limiter.UNCLEAR
+        and not result.diagnosis.event
+    ):
         return []
     found = lines(Rank.FIGURES, cause(result))
     if profile.unseen:
