@@ -45,6 +45,7 @@ def whole(number: int, row: EventResult, zero_s: float) -> Document:
         "lengthened_s": round(window.lengthened_s, 3),
         "requests": row.requests,
         **_rounded({column.key: column.of(row) for column in COLUMNS}),
+        **_rounded({"unrecovered_ms": row.unrecovered_ms}),
         "stalled": row.stalled,
         "stalls_ms": _rounded({f"{method} {name}": ms for (name, method), ms in row.stalls_ms.items() if name}),
         DEFINITIONS: row.definitions,
@@ -67,6 +68,7 @@ def short(row: EventResult) -> Document:
     return {
         "command": row.command,
         **{column.key: _written(column.of(row)) for column in COLUMNS},
+        "unrecovered_ms": row.unrecovered_ms,
         "failures": dict(row.failures),
         "terms": {text: {"held": term.held, "value": _written(term.value)} for text, term in row.terms.items()},
         "stalls_ms": {name: _written(ms) for name, ms in row.stalls_by_name_ms.items()},
@@ -109,6 +111,7 @@ class _Kept(msgspec.Struct):
     at_s: float | None = None
     to_s: float | None = None
     lengthened_s: float = 0
+    unrecovered_ms: float | None = None
     requests: int = 0
     stalls_ms: Document = {}
     definitions: dict[str, int] = {}
@@ -144,6 +147,7 @@ def _row(document: Document, route_of: Callable[[str], Route]) -> EventResult:
     return EventResult(
         window,
         **values,
+        unrecovered_ms=kept.unrecovered_ms,
         requests=kept.requests,
         failures=Counter(kept.failures),
         failed_later=kept.failed_later,

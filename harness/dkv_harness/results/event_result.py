@@ -262,6 +262,8 @@ class EventResult:
     command_ms: float | None = _column("command", calculate=_command_ms, measure_place=3)
     """How long the command took. For ``add``, that is the time until the new node had caught up."""
 
+    unrecovered_ms: float | None = None
+    """How long the disturbance had lasted at the window's end, if the recovery is infinite but the test went on."""
     requests: int = 0
     failures: Counter[str] = field(default_factory=Counter)
     """The requests that failed in this window, and those that were due in it and failed before the next event."""
@@ -286,7 +288,7 @@ class EventResult:
     is_incomplete: bool = False
     """Whether some of the window's requests are missing from this row. A requirement on such a row counts as missed."""
     is_unfinished: bool = False
-    """Whether the window or one of its stalls still lasts. The row then has only the stalls and failures so far."""
+    """Whether the window, a stall or the disturbance still lasts. The row may then have only stalls and failures."""
     terms: Mapping[str, TermResult] = field(default_factory=dict)
     """The result of each requirement term that could be measured within this window. They do not affect the verdict."""
     definitions: Mapping[str, int] = field(default_factory=_current_definitions)
@@ -301,6 +303,11 @@ class EventResult:
     @property
     def failed(self) -> int:
         return self.failures.total()
+
+    @property
+    def lasted_ms(self) -> float:
+        """The time from the event to the end of its window."""
+        return 1e3 * max(0.0, (self.window.to_s or 0) - self.window.at_s)
 
     @property
     def stalled(self) -> str:

@@ -12,6 +12,7 @@ from dkv_harness.results import repetitions, wording
 from dkv_harness.results.event_result import (
     COLUMNS,
     FAILED,
+    RECOVERY,
     REST,
     STALL,
     WARM_UP,
@@ -84,7 +85,13 @@ def legend(rows: Sequence[EventResult]) -> str:
 def _field(column: Column, head: tuple[str, str]) -> Field:
     if column is FAILED:
         return Field(head, column.title, lambda row: f"{row.failed:,}" if row.requests else "", _codes_or_zero, column)
+    if column is RECOVERY:
+        return Field(head, column.title, _recovery, column=column)
     return Field(head, column.title, lambda row: column.text(column.of(row)), column=column)
+
+
+def _recovery(row: EventResult) -> str:
+    return RECOVERY.text(row.recovery_ms) if row.unrecovered_ms is None else f"> {RECOVERY.text(row.unrecovered_ms)}"
 
 
 def progress(windows: Sequence[EventWindow], number: int, zero_s: float) -> str:
@@ -147,7 +154,18 @@ def remarks(rows: Sequence[EventResult]) -> Iterator[str]:
 
 
 def event_remarks(rows: Sequence[EventResult]) -> Iterator[str]:
-    """Yield a note for each event that was skipped, came late, had warnings or a flood, or whose row is incomplete."""
+    """Yield a note for each event that was skipped, came late, had warnings or a flood, or whose row is incomplete.
+
+    One note names all events whose recovery the next event interrupted.
+    """
+    interrupted = {
+        row.window.number_at(place)
+        for place, row in enumerate(rows)
+        if row.unrecovered_ms is not None and not row.is_unfinished
+    }
+    if interrupted:
+        numbers = ", ".join(map(str, sorted(interrupted)))
+        yield f"the next event came before the recovery from event{'s' * (len(interrupted) > 1)} {numbers}"
     for number, row in numbered(rows):
         window = row.window
         if window.left_out:

@@ -45,6 +45,7 @@ def _summary(rows: Sequence[EventResult]) -> EventResult:
     return EventResult(
         replace(rows[0].window, nodes=(), floods=(), repetition=0),
         **medians,
+        unrecovered_ms=_unrecovered_ms(rows) if medians["recovery_ms"] == math.inf else None,
         requests=sum(row.requests for row in rows),
         failures=sum((row.failures for row in rows), Counter[str]()),
         failed_later=sum(row.failed_later for row in rows),
@@ -57,6 +58,13 @@ def _summary(rows: Sequence[EventResult]) -> EventResult:
         is_unfinished=any(row.is_unfinished for row in rows),
         repetitions=tuple(rows),
     )
+
+
+def _unrecovered_ms(rows: Sequence[EventResult]) -> float | None:
+    """Return the least that the median recovery can be, or None if no repetition's recovery was interrupted."""
+    if all(row.unrecovered_ms is None for row in rows):
+        return None
+    return _median(row.lasted_ms if row.recovery_ms == math.inf else row.recovery_ms for row in rows)
 
 
 def _median_stall_ms(route: Route, rows: Sequence[EventResult]) -> float:

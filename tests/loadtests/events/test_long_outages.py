@@ -5,12 +5,14 @@ import re
 from collections.abc import Callable, Iterator
 
 import pytest
+from dkv_harness.load.counters import requirement
 from dkv_harness.load.counters.ledger import Ledger, Users, Wait
 from dkv_harness.load.events.lengthening import Lengthening
 from dkv_harness.load.events.running_table import RunningTable
 from dkv_harness.load.pages import page
 from dkv_harness.load.verdict import table
-from dkv_harness.results.event_result import REST, EventWindow, numbered
+from dkv_harness.results import event_documents, event_table, repetitions
+from dkv_harness.results.event_result import REST, EventResult, EventWindow, numbered
 
 QUIET = EventWindow("quiet", 1, 1, 5)
 KILL = EventWindow("kill", 5, 5.25, 9, done_s=5.25)
@@ -69,14 +71,50 @@ def test_an_event_window_is_extended_until_the_outage_ends_or_the_next_event_beg
     assert kill.lengthened_s == ends_s - KILL.to_s
 
 
-@pytest.mark.parametrize(("to_s", "later", "recovery_ms"), [(14.5, [], 9_210), (22, [START], math.inf)])
-def test_an_event_is_shown_as_never_recovered_if_its_outage_lasts_until_the_next_event(
-    to_s, later, recovery_ms
-) -> None:
+@pytest.mark.parametrize(
+    ("to_s", "later", "recovery_ms", "shown", "found"),
+    [
+        (14.5, [], 9_210, "9.21 s", "9.21s in event 1"),
+        (22, [START], math.inf, "> 14.8 s", "over 14.8 s in event 1, when the next event came"),
+        (math.inf, [], math.inf, "never", "endless in event 1"),
+        (math.inf, [EventWindow("add", left_out="no joins")], math.inf, "never", "endless in event 1"),
+    ],
+)
+def test_a_recovery_reads_never_only_if_the_test_ended_during_the_outage(to_s, later, recovery_ms, shown, found):
     [now_s] = played(ledger := Ledger(0), refusing(5.25, to_s), 30)
-    quiet, kill, *_ = table.rows(ledger, [], lengthening_of(ledger).windows([QUIET, KILL, *later], now_s), KILL.from_s)
+    rows = table.rows(ledger, [], lengthening_of(ledger).windows([QUIET, KILL, *later], now_s), KILL.from_s)
+    quiet, kill, *_ = rows
     assert kill.recovery_ms == pytest.approx(recovery_ms)
-    assert not quiet.outside[REST].failures
+    assert not any(row.failures for row in quiet.outside.values())
+    text = "\n".join(event_table.lines(rows))
+    assert f"  {shown}  " in text
+    assert ("the next event came before the recovery from event 1" in text) is (START in later)
+    (finding,) = requirement.judge(requirement.parse_requirement("recovery<2s"), ledger.window.latencies, now_s, rows)
+    assert (finding.held, str(finding)) == (False, f"recovery<2s (was {found})")
+    kept = event_documents.whole(1, kill, 0)
+    assert (kept["recovery_ms"] == "never") is math.isinf(recovery_ms)
+    assert event_documents.from_whole(kept).unrecovered_ms == kill.unrecovered_ms
+
+
+def test_a_running_test_never_shows_a_recovery_as_never() -> None:
+    ledger = Ledger(0)
+    lengthening = lengthening_of(ledger)
+    [now_s] = played(ledger, lambda due_s: (0.01 if due_s < 5.25 else 0.1, ""), 12.9)
+    rows = RunningTable(ledger).rows(lengthening.windows([QUIET, KILL], now_s), now_s)
+    text = "\n".join(event_table.lines(rows))
+    assert (rows[1].recovery_ms, "  > " in text, "never" in text, "next event" in text) == (
+        math.inf,
+        True,
+        False,
+        False,
+    )
+
+
+def test_a_repeated_event_shows_the_least_that_its_median_recovery_can_be() -> None:
+    windows = [EventWindow("kill", at_s, at_s, at_s + 4, number=1, repetition=at_s // 5) for at_s in (5, 10, 15)]
+    rows = [EventResult(window, recovery_ms=ms) for window, ms in zip(windows, (10, math.inf, math.inf), strict=True)]
+    _, kill = repetitions.summarised(table.with_unrecovered([EventResult(QUIET), *rows]))
+    assert (kill.recovery_ms, kill.unrecovered_ms) == (math.inf, 4_000)
 
 
 def test_an_extended_event_window_keeps_its_length_after_its_requests_are_aggregated() -> None:
@@ -102,7 +140,8 @@ def test_the_live_event_table_shows_all_failures_and_the_growing_stall_during_an
         rows = running.rows([QUIET, KILL], now_s)
         assert sum(row.failures.total() for _, row in numbered(rows)) == sum(ledger_failures(ledger).values())
         assert rows[1].stall_ms == pytest.approx(1e3 * min(now_s - 5.25, 20.01))
-        assert rows[1].is_unfinished is (now_s < 27)
+        assert (rows[1].recovery_ms is None) is (now_s < 27)
+        assert rows[1].is_unfinished, "this window is not lengthened, so it has no recovery"
 
 
 def test_the_top_of_the_page_shows_the_stall_and_failures_of_a_lasting_event() -> None:

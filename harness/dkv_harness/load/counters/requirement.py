@@ -16,7 +16,7 @@ from dkv.notation import TIMES_WITH_UNIT, UNIT_S, seconds_in
 from dkv.runtime.memory import parse_size
 from dkv_harness.load.counters.latency import Latencies, spellings
 from dkv_harness.results import causes, fleet_rows, wording
-from dkv_harness.results.event_result import COLUMNS, FAILED, REST, EventResult, Unit
+from dkv_harness.results.event_result import COLUMNS, FAILED, RECOVERY, REST, EventResult, Unit
 from dkv_harness.results.request_log import Route
 from dkv_harness.runtime.masking import masked
 
@@ -81,6 +81,8 @@ class Finding(NamedTuple):
     value: float | None
     where: str = ""
     """Text that says where the value was measured, such as " in event 2" for a term that applies to every event."""
+    row: EventResult | None = None
+    """The row of the table of events that has the value."""
 
     @property
     def held(self) -> bool:
@@ -90,10 +92,18 @@ class Finding(NamedTuple):
         if self.value is None:
             return f"{self.term.text} (nothing to measure{self.where})"
         if math.isinf(self.value):
-            return f"{self.term.text} (was endless{self.where})"
+            return f"{self.term.text} (was {self._endless})"
         is_count = self.term.measure == FAILURES and not self.term.unit
         shown = f"{self.value:.0f}" if is_count else wording.number(self.value)
         return f"{self.term.text} (was {shown}{self.term.unit}{self.where})"
+
+    @property
+    def _endless(self) -> str:
+        row = self.row
+        if self.term.measure != RECOVERY.term or row is None or row.unrecovered_ms is None:
+            return f"endless{self.where}"
+        until = " so far" if row.is_unfinished else ", when the next event came"
+        return f"over {wording.duration(row.unrecovered_ms)}{self.where}{until}"
 
 
 def parse_requirement(text: str) -> tuple[Term, ...]:
@@ -221,7 +231,9 @@ def missed_so_far(terms: Iterable[Term], costs: Sequence[EventResult]) -> list[F
     ``costs`` has the measurements of each event. Events that have no measurements yet are skipped.
     """
     found = (
-        Finding(term, of_event(term, cost), f" in {name}") for term in terms for name, cost in covered(term, costs)
+        Finding(term, of_event(term, cost), f" in {name}", cost)
+        for term in terms
+        for name, cost in covered(term, costs)
     )
     return [finding for finding in found if finding.value is not None and not finding.held]
 
@@ -247,16 +259,17 @@ def _of_events(term: Term, costs: Sequence[EventResult], if_silent: float | None
     ``if_silent`` is the value of a window in which the term has nothing to measure.
     """
 
-    def value_in(cost: EventResult) -> float | None:
+    def finding_in(cost: EventResult, where: str = "") -> Finding:
         value = of_event(term, cost)
-        return if_silent if value is None and not cost.window.left_out else value
+        is_silent = value is None and not cost.window.left_out
+        return Finding(term, if_silent if is_silent else value, where, cost)
 
     if incomplete := _incomplete_row(term, costs):
         return Finding(term, None, f", since requests of {incomplete} were discarded")
     rows = covered(term, costs)
     if term.event != EACH_EVENT and len(rows) == 1:
-        return Finding(term, value_in(rows[0][1]))
-    each = [Finding(term, value_in(cost), f" in {name}") for name, cost in rows if not cost.window.left_out]
+        return finding_in(rows[0][1])
+    each = [finding_in(cost, f" in {name}") for name, cost in rows if not cost.window.left_out]
     if term.name:  # A rare name need not come in each window.
         each = [found for found in each if found.value is not None] or each
     rest = costs[0].outside.get(REST) if each and term.event == EACH_EVENT else None

@@ -16,6 +16,7 @@ from operator import attrgetter
 
 from dkv_harness.experiment.event_driver import TAIL_S
 from dkv_harness.load.counters.ledger import Ledger
+from dkv_harness.load.verdict import table
 from dkv_harness.results import late_failures, stalls
 from dkv_harness.results.event_costs import costs
 from dkv_harness.results.event_result import REST, EventResult, EventWindow
@@ -70,7 +71,8 @@ class RunningTable:
             others -= row.failures
         if others:
             rows[0] = replace(quiet, outside={REST: EventResult(EventWindow(REST), failures=others)})
-        return _with_late_failures(rows, self._late + self._recently_late, now_s)
+        rows = _with_late_failures(rows, self._late + self._recently_late, now_s)
+        return table.with_unrecovered(rows, is_running=True)
 
     def finished_row(
         self, window: EventWindow, quiet: EventResult | None = None, stalled_until_s: float = 0.0

@@ -260,7 +260,7 @@ def _fitting(terms: Sequence[Term], lowest: Step) -> str:
     Each latency limit that was missed is raised to about twice the measured value.
     """
     texts = {term: term.text for term in terms}
-    for term, value, _ in _slow_findings(lowest):
+    for term, value, *_ in _slow_findings(lowest):
         measured_ms = (value or 0) * (term.limit_ms or 0) / term.limit
         allowed_ms = math.ceil(float(f"{2 * measured_ms:.1g}"))
         texts[term] = f"{term.text.rpartition('<')[0]}<{allowed_ms}ms"

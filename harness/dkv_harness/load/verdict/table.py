@@ -38,7 +38,21 @@ def rows(
     if in_rest := [(each.took_s, each) for each in paused if _is_in_rest(each.began_s, windows)]:
         rest = _with_stalls(quiet.outside.get(REST, EventResult(EventWindow(REST))), in_rest)
         quiet = replace(quiet, outside={**quiet.outside, REST: rest})
-    return [quiet, *others]
+    return with_unrecovered([quiet, *others])
+
+
+def with_unrecovered(rows: Sequence[EventResult], *, is_running: bool = False) -> list[EventResult]:
+    """Note how long each endless disturbance had lasted, unless it was the test's end that cut it short."""
+    last_s = max(row.window.from_s for row in rows)
+
+    def noted(row: EventResult) -> EventResult:
+        if row.recovery_ms != math.inf:
+            return row
+        if row.window.from_s < last_s:
+            return replace(row, unrecovered_ms=row.lasted_ms)
+        return replace(row, unrecovered_ms=row.lasted_ms, is_unfinished=True) if is_running else row
+
+    return [*map(noted, rows)]
 
 
 def _of_requests(ledger: Ledger, waiting: list[Request], windows: Sequence[EventWindow]) -> list[EventResult]:
