@@ -189,7 +189,7 @@ def bench(context: click.Context, /, output: str | None, **options: Any) -> None
 @output_option
 @click.pass_context
 def loadtests(context: click.Context, /, output: str | None) -> None:
-    """Print the path of dkv's locustfile.
+    """Print the locustfile's path; its help lists the --dkv- flags.
 
     It loads the nodes of --host, else the cluster that `up` started, else the nodes of DKV_NODES, else at a terminal
     a temporary cluster. Give these flags to `locust`:
