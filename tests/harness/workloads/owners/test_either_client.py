@@ -1,11 +1,14 @@
 """A script's blocking client never blocks the testbed's event loop."""
 
 import asyncio
+import gc
+import threading
+from contextlib import contextmanager, nullcontext
 
 import pytest
 from dkv_harness.workloads.owners.scripts.either_client import EitherClient
 
-from dkv.client import Client, DkvError
+from dkv.client import Client, DkvError, LockLost
 
 
 @pytest.mark.asyncio
@@ -23,3 +26,33 @@ async def test_the_event_loop_keeps_running_while_a_blocking_watch_connects():
                 pass
         assert connected.is_set(), "the server, which shares the loop, did not run before the watch gave up"
         await client.close()
+
+
+@pytest.mark.asyncio
+async def test_a_script_that_is_cancelled_while_it_leaves_a_lost_lock_logs_no_error():
+    loop = asyncio.get_running_loop()
+    logged, is_leaving, may_leave = [], asyncio.Event(), threading.Event()
+    loop.set_exception_handler(lambda _, context: logged.append(context["message"]))
+    client = EitherClient(Client("127.0.0.1:1"))
+
+    @contextmanager
+    def lost_lock():
+        yield
+        loop.call_soon_threadsafe(is_leaving.set)
+        may_leave.wait(60)
+        raise LockLost("The lock was lost.")
+
+    async def hold(block):
+        async with client.entered(block):
+            pass
+
+    script = asyncio.create_task(hold(lost_lock()))
+    await is_leaving.wait()
+    script.cancel()
+    await asyncio.wait([script])
+    may_leave.set()
+    await hold(nullcontext())  # The client's one thread has then left the lock.
+    del script
+    gc.collect()
+    assert "Future exception was never retrieved" not in logged
+    await client.close()

@@ -88,9 +88,9 @@ class EitherClient:
             yield await self._in_thread(partial(stack.enter_context, block))
         except BaseException:
             with suppress(LockLost):  # It must not replace the violation or cancellation that has ended the block.
-                await asyncio.shield(self._in_thread(stack.close))
+                await self._leave(stack)
             raise
-        await asyncio.shield(self._in_thread(stack.close))
+        await self._leave(stack)
 
     @asynccontextmanager
     async def holding(self, lock: Any) -> AsyncIterator[Hold]:
@@ -110,6 +110,12 @@ class EitherClient:
         else:
             self._thread.submit(self.api.close)
         self._thread.shutdown(wait=False)
+
+    def _leave(self, stack: ExitStack) -> asyncio.Future[Any]:
+        """Leave a blocking block, even if the script is cancelled meanwhile. Nobody awaits its error then."""
+        leaving = self._in_thread(stack.close)
+        leaving.add_done_callback(lambda done: done.exception())
+        return asyncio.shield(leaving)
 
     def _in_thread(self, call: Callable[[], Any]) -> asyncio.Future[Any]:
         return asyncio.wrap_future(self._thread.submit(call))
