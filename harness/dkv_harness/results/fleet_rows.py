@@ -3,6 +3,11 @@
 Their request method, ``FLEET``, distinguishes these rows from a locustfile's own rows of the same name.
 """
 
+from collections.abc import Mapping
+from typing import TypeVar
+
+Key = TypeVar("Key")
+
 METHOD = "FLEET"
 FLAG = "flag"
 DEPLOY = "deploy"
@@ -21,3 +26,11 @@ NO_WAIT = frozenset((name, METHOD) for name in (EXPIRY, TAKEOVER, DISCOVERY))
 
 These times count neither as a stall nor towards the overall request latency.
 """
+
+
+def stall_ms(stalls_ms: Mapping[Key, float], key: Key, name_in_fleet: str) -> float | None:
+    """Return one of an event's stalls, or None if it was not measured. A fleet that lost nothing stalled for 0 ms.
+
+    ``name_in_fleet`` is the name of the fleet's row that ``key`` stands for, or "" if the row is not a fleet's.
+    """
+    return stalls_ms.get(key, 0 if stalls_ms and name_in_fleet in OF_LOSSES else None)

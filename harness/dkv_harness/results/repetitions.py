@@ -68,11 +68,9 @@ def _unrecovered_ms(rows: Sequence[EventResult]) -> float | None:
 
 
 def _median_stall_ms(route: Route, rows: Sequence[EventResult]) -> float:
-    """A fleet's row of losses stalled for 0 ms where it is absent. Another route was just not measured there."""
     name, method = route
-    if method == fleet_rows.METHOD and name in fleet_rows.OF_LOSSES:
-        return median(row.stalls_ms.get(route, 0) for row in rows if row.stalls_ms)
-    return median(row.stalls_ms[route] for row in rows if route in row.stalls_ms)
+    name_in_fleet = name if method == fleet_rows.METHOD else ""
+    return _median(fleet_rows.stall_ms(row.stalls_ms, route, name_in_fleet) for row in rows) or 0
 
 
 def _kind_summary(kinds: Sequence[KindCost]) -> KindCost | None:

@@ -33,9 +33,8 @@ def of_rows(rows: Sequence[EventResult]) -> list[dict[str, float]]:
 
 
 def stall_ms(by_name_ms: Mapping[str, float], title: str, *, has_fleet: bool) -> float | None:
-    """Return one title's stall in a row, or None if it was not measured. A fleet that lost nothing stalled for 0 ms."""
-    is_of_losses = has_fleet and title.removeprefix(f"{fleet_rows.METHOD} ") in fleet_rows.OF_LOSSES
-    return by_name_ms.get(title, 0 if by_name_ms and is_of_losses else None)
+    """Return one title's stall in a row, or None if it was not measured."""
+    return fleet_rows.stall_ms(by_name_ms, title, title.removeprefix(f"{fleet_rows.METHOD} ") if has_fleet else "")
 
 
 def shown_names(rows: Iterable[Mapping[str, float]]) -> list[str]:
