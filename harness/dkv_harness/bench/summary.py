@@ -19,7 +19,7 @@ from dkv_harness.bench.charts import charts_of
 from dkv_harness.bench.events import policy, steady_load, tables
 from dkv_harness.errors import how_to_install
 from dkv_harness.results import plots, recording, statistics, wording
-from dkv_harness.results.measurements import Cell, Figure, Loop, Sample
+from dkv_harness.results.measurements import CPU_MODEL, Cell, Figure, Loop, Sample
 from dkv_harness.results.plots import Chart
 from dkv_harness.results.recording import Recording, write_atomically
 from dkv_harness.results.statistics import FigureKey, Spread, of_median, of_ratio_of_medians, spread
@@ -377,6 +377,8 @@ def _versions(manifest: Mapping[str, Any]) -> Any:
 def _host(host: Mapping[str, Any]) -> dict[str, Any]:
     """Return the manifest's description of the host, with readable units."""
     facts = dict(host)
+    if model := facts.pop(CPU_MODEL, None):
+        facts["CPU"] = model
     if isinstance(memory := facts.pop("memory_bytes", None), int):
         facts["memory"] = f"{memory / 2**30:.0f} GiB"
     if isinstance(load := facts.pop("load_average_before", None), int | float):

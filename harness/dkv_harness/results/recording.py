@@ -20,7 +20,7 @@ from dkv_harness.errors import Refused
 from dkv_harness.results import event_documents
 from dkv_harness.results.event_documents import Document
 from dkv_harness.results.kept_events import EventRow
-from dkv_harness.results.measurements import EventList, Figure, Sample, Source
+from dkv_harness.results.measurements import CPU_MODEL, EventList, Figure, Sample, Source
 from dkv_harness.results.record import Result, SearchStep
 
 CONTINUED = "continued"
@@ -31,7 +31,7 @@ def check_same(first: Mapping[str, Any], later: Mapping[str, Any]) -> None:
     """Raise Refused unless the manifests ``first`` and ``later`` name the same commit, machine and conditions."""
     for what, one, other in (
         ("of another commit", first.get("git"), later["git"]),
-        ("of another machine", _machine(first), _machine(later)),
+        ("of another machine", machine(first), machine(later)),
         ("under other conditions", first.get("conditions") or "none", later.get("conditions") or "none"),
     ):
         if one != other:
@@ -41,8 +41,15 @@ def check_same(first: Mapping[str, Any], later: Mapping[str, Any]) -> None:
             )
 
 
-def _machine(manifest: Mapping[str, Any]) -> dict[str, Any]:
-    return {name: value for name, value in manifest.get("host", {}).items() if name != "load_average_before"}
+def machine(manifest: Mapping[str, Any]) -> Any:
+    """Return a manifest's ``host`` without what does not identify the machine: its load, and the CPU's model.
+
+    Older runs lack the model, and it can change between two jobs on one kind of runner.
+    """
+    host = manifest.get("host", {})
+    if not isinstance(host, dict):
+        return host
+    return {name: value for name, value in host.items() if name not in ("load_average_before", CPU_MODEL)}
 
 
 MANIFEST = "manifest.json"
@@ -84,6 +91,16 @@ class Recording:
         host = self.manifest.get("host")
         count = host.get("processors", host.get("cores")) if isinstance(host, dict) else None
         return count if isinstance(count, int) else None
+
+    @property
+    def cpu_model(self) -> str:
+        """The model of the host's CPU, or "" if the manifest lacks it."""
+        host = self.manifest.get("host")
+        return str(host.get(CPU_MODEL, "")) if isinstance(host, dict) else ""
+
+    @property
+    def is_load_test(self) -> bool:
+        return self.manifest.get("kind") == "locust"
 
     @property
     def seed(self) -> int:

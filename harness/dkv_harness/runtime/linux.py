@@ -195,6 +195,11 @@ def allowed_processors(pid: int) -> set[int]:
     return os.sched_getaffinity(pid) if hasattr(os, "sched_getaffinity") else set(range(os.cpu_count() or 1))
 
 
+def processors_description() -> str:
+    """Return the kernel's text about each CPU, or "" if there is none."""
+    return read_text(Path("/proc/cpuinfo"))
+
+
 def processor_wait_s(pid: int | str = "self") -> float:
     """Return how long a process's main thread has been ready to run but waiting for a CPU, or 0 if that is unknown."""
     fields = read_text(Path(f"/proc/{pid}/schedstat")).split()

@@ -21,6 +21,7 @@ from typing import Any
 
 import dkv
 from dkv_harness.errors import UsageError
+from dkv_harness.runtime import cpu_model
 from dkv_harness.runtime.masking import masked_command
 
 GIT_S = 5.0
@@ -114,6 +115,7 @@ def part(program: Sequence[str]) -> dict[str, Any]:
         "command": masked_command(*program, *sys.argv[1:]),
         "host": {
             "system": platform.platform(),
+            "cpu_model": cpu_model.of_this_machine(),
             "processors": os.cpu_count(),
             "memory_bytes": os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"),
             "load_average_before": os.getloadavg()[0],
