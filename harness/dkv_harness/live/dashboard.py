@@ -13,7 +13,7 @@ import msgspec
 from dkv_harness.cluster.views.columns import NodeRow, node_row
 from dkv_harness.cluster.views.placement import Placement
 from dkv_harness.live.meters import Pace, Traffic
-from dkv_harness.live.polls import FeedEntry, Gap, Leadership, Poll
+from dkv_harness.live.polls import FeedEntry, Gap, Leadership, Period, Poll
 from dkv_harness.live.throughput import Step
 from dkv_harness.runtime.terminal import duration
 from dkv_harness.survey.status import NO_LEADER, NO_VOTE, NodeStatus
@@ -117,6 +117,8 @@ class Dashboard(msgspec.Struct, frozen=True):
     fault_names: tuple[str, ...] = ()
     can_cut: bool = False
     traffic: Traffic = Traffic()
+    watched: tuple[Period, ...] = ()
+    """The recent times in which the cluster was polled. Between two of them, the monitor hung."""
     reigns: tuple[Leadership, ...] = ()
     gaps: tuple[Gap, ...] = ()
     happenings: tuple[FeedEntry, ...] = ()

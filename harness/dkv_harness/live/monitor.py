@@ -24,7 +24,7 @@ from dkv_harness.cluster.supervision.control import ask
 from dkv_harness.cluster.verbs.partitions import faults_in
 from dkv_harness.errors import HarnessError
 from dkv_harness.live.dashboard import Dashboard
-from dkv_harness.live.poller import Poller
+from dkv_harness.live.poller import STATUS_AGE_MAX_S, Poller
 from dkv_harness.live.polls import Poll
 from dkv_harness.live.timeline import Timeline
 from dkv_harness.survey.status import NodeStatus
@@ -81,7 +81,15 @@ class Monitor:
         self._epoch_s = time.time() - time.monotonic()
 
     async def poll(self) -> Poll:
-        """Poll the cluster once. If no cluster runs, the result has no members."""
+        """Poll the cluster. If no cluster runs, the result has no members.
+
+        A poll in which this process hung is repeated, because its replies are so old that every node would look silent.
+        """
+        began_s = self._now_s()
+        poll = await self._poll_once()
+        return poll if poll.at_s - began_s < STATUS_AGE_MAX_S else await self._poll_once()
+
+    async def _poll_once(self) -> Poll:
         loop = asyncio.get_running_loop()
         try:
             facts = await loop.run_in_executor(self._pool, ask, self._run_dir, "state")

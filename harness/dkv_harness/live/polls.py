@@ -5,9 +5,10 @@ This module does no I/O. All times are the times of polls, measured by the testb
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from itertools import pairwise
+from typing import TypeVar
 
 import msgspec
 
@@ -106,6 +107,15 @@ ABSENCE_S_MAX = 2.5
 
 A shorter absence may just be due to delayed polls.
 """
+POLL_INTERVAL_S_MAX = 3.0
+"""Polls are under a second apart. If two are further apart than this, the monitor hung, as it does after Ctrl-Z."""
+
+
+class Period(msgspec.Struct, frozen=True):
+    """A stretch of the timeline."""
+
+    since_s: float
+    until_s: float
 
 
 class Leadership(msgspec.Struct, frozen=True):
@@ -127,21 +137,60 @@ class Gap(msgspec.Struct, frozen=True):
     """A period in which the cluster had no leader. It ends at the first poll that finds a leader again.
 
     ``open`` is True if there is still no leader. ``seen`` is False if the leader changed between two polls, so that no
-    poll observed the gap. Its real length is then less than ``until_s - since_s``.
+    poll observed the gap. Its real length is then less than ``until_s - since_s``. ``is_partial`` says that it
+    borders on a time in which the monitor hung, so that it may have been longer.
     """
 
     since_s: float
     until_s: float
     seen: bool = True
     open: bool = False
+    is_partial: bool = False
+
+
+Timed = TypeVar("Timed", Period, Leadership, Gap)
+
+
+def hang_between(before: Poll | None, after: Poll) -> Period | None:
+    """Return the time between two successive polls if the monitor hung in it. Nothing is known about that time."""
+    if before is None or after.at_s - before.at_s <= POLL_INTERVAL_S_MAX:
+        return None
+    return Period(before.at_s, after.at_s)
+
+
+def overlaps(since_s: float, until_s: float, period: Period) -> bool:
+    return since_s < period.until_s and until_s > period.since_s
+
+
+def observed_parts(period: Timed, hangs: Iterable[Period]) -> list[Timed]:
+    """Return what remains of a period without the times in which the monitor hung."""
+    parts = [period]
+    for hang in hangs:
+        if parts and overlaps(parts[-1].since_s, parts[-1].until_s, hang):
+            whole = parts.pop()
+            before = msgspec.structs.replace(whole, until_s=hang.since_s)
+            after = msgspec.structs.replace(whole, since_s=hang.until_s)
+            parts += [part for part in (before, after) if part.since_s < part.until_s]
+    return parts
+
+
+def observed_gaps(gap: Gap, hangs: Iterable[Period]) -> list[Gap]:
+    """Return the parts of a gap that the monitor has observed. Only the last one can be open."""
+    parts = observed_parts(gap, hangs)
+    if parts == [gap]:
+        return parts
+    return [
+        Gap(part.since_s, part.until_s, open=gap.open and part.until_s == gap.until_s, is_partial=True)
+        for part in parts
+    ]
 
 
 def updated_leaderships(leader_terms: tuple[Leadership, ...], poll: Poll) -> tuple[Leadership, ...]:
     """Return the history of leaders (``leader_terms``), updated with the result of a new ``poll``.
 
-    Entries that ended more than KEPT_S ago are dropped.
+    An entry is dropped when its successor began more than KEPT_S ago. Until then it marks the start of a visible gap.
     """
-    before = leader_terms[:-1]
+    before = tuple(was for was, successor in pairwise(leader_terms) if successor.since_s > poll.at_s - KEPT_S)
     last = leader_terms[-1] if leader_terms else None
     latest: tuple[Leadership, ...]
     leader = poll.survey.leader
@@ -156,7 +205,7 @@ def updated_leaderships(leader_terms: tuple[Leadership, ...], poll: Poll) -> tup
     else:
         new = Leadership(leader.name, poll.survey.term, poll.at_s, poll.at_s)
         latest = (new,) if last is None else (msgspec.structs.replace(last, until_s=_last_sign_s(last, poll)), new)
-    return tuple(leadership for leadership in before if leadership.until_s > poll.at_s - KEPT_S) + latest
+    return before + latest
 
 
 def gaps(leader_terms: tuple[Leadership, ...], now_s: float) -> tuple[Gap, ...]:

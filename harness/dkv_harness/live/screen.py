@@ -29,7 +29,7 @@ from dkv_harness.errors import Refused, UsageError
 from dkv_harness.live.dashboard import Card, Condition, Dashboard, rate
 from dkv_harness.live.meters import Route
 from dkv_harness.live.monitor import Adapted, dashboards
-from dkv_harness.live.polls import KEPT_S, Gap
+from dkv_harness.live.polls import KEPT_S, Gap, overlaps
 from dkv_harness.runtime import signals
 from dkv_harness.runtime.terminal import duration
 
@@ -123,7 +123,11 @@ def _log(dashboard: Dashboard, card: Card, size: int) -> Text:
 def _timeline(dashboard: Dashboard, card: Card, size: int) -> Text:
     step_s = KEPT_S / size
     begin_s = dashboard.at_s - KEPT_S
-    cells = [("·" if begin_s + (number + 1) * step_s > dashboard.since_s else " ", "dim") for number in range(size)]
+    cells = []
+    for number in range(size):
+        since_s = begin_s + number * step_s
+        is_watched = any(overlaps(since_s, since_s + step_s, period) for period in dashboard.watched)
+        cells.append(("·" if is_watched else " ", "dim"))
     for leadership in dashboard.reigns:
         if leadership.leader == card.name:
             first, last = (int((at_s - begin_s) / step_s) for at_s in (leadership.since_s, leadership.until_s))
@@ -145,9 +149,10 @@ def _gaps(dashboard: Dashboard) -> list[Text]:
 def _length(gap: Gap) -> str:
     """Format the length of a period without a leader.
 
-    If no poll fell into that period, only an upper bound is known, which is shown with ``<``.
+    If no poll fell into that period, only an upper bound is known, which is shown with ``<``. A lower bound has ``>``.
     """
-    return f"{'' if gap.seen else '< '}{duration(gap.until_s - gap.since_s)}"
+    bound = "> " if gap.is_partial else "" if gap.seen else "< "
+    return f"{bound}{duration(gap.until_s - gap.since_s)}"
 
 
 # ---- the whole frame

@@ -9,12 +9,29 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+import msgspec
+
 from dkv_harness.cluster.views.placement import placement
 from dkv_harness.live.dashboard import Dashboard, answer, cards, state, wires
 from dkv_harness.live.meters import Meters, Pace, Traffic, traffic
 from dkv_harness.live.obstacles import obstacles
-from dkv_harness.live.polls import KEPT_S, FeedEntry, Leadership, Poll, events_between, gaps, updated_leaderships
-from dkv_harness.live.throughput import Throughput
+from dkv_harness.live.polls import (
+    KEPT_S,
+    FeedEntry,
+    Gap,
+    Leadership,
+    Period,
+    Poll,
+    events_between,
+    gaps,
+    hang_between,
+    observed_gaps,
+    observed_parts,
+    overlaps,
+    updated_leaderships,
+)
+from dkv_harness.live.throughput import Step, Throughput
+from dkv_harness.runtime.terminal import duration
 from dkv_harness.survey.status import Digest
 
 LASTING_S = 1.5
@@ -91,6 +108,8 @@ def _differ(digests: Mapping[str, str]) -> bool:
 
 
 EVENTS_KEPT = 200
+HANGS_KEPT = 50
+"""More than fit on the timeline. Older ones are kept too, since a long gap can reach back to them."""
 
 
 class Timeline:
@@ -104,6 +123,8 @@ class Timeline:
         self._leader_terms: tuple[Leadership, ...] = ()
         self._leaders_since_s = 0.0
         """When the leader of any group last changed."""
+        self._hangs: list[Period] = []
+        """The times in which the monitor hung, oldest first. The timeline leaves them blank."""
         self._events: tuple[FeedEntry, ...] = ()
         self._meters: Mapping[str, Meters] = {}
         self._earlier_meters: dict[str, Meters] = {}
@@ -119,6 +140,7 @@ class Timeline:
             self._digests = {}  # The cluster was started anew, perhaps with other data.
         if self._last is None or poll.survey.group_leaders != self._last.survey.group_leaders:
             self._leaders_since_s = poll.at_s
+        self._note_hang(poll)
         self._leader_terms = updated_leaderships(self._leader_terms, poll)
         self._events = (*self._events, *events_between(self._last, poll))[-EVENTS_KEPT:]
         self._disagreeing_since_s = lasting(self._disagreeing_since_s, disagreements(poll), poll.at_s)
@@ -137,15 +159,35 @@ class Timeline:
             fault_names=tuple(dict.fromkeys(fault.name for fault in poll.broken.active())),
             can_cut=poll.can_cut,
             traffic=self._traffic,
-            reigns=self._leader_terms,
-            gaps=tuple(gap for gap in gaps(self._leader_terms, poll.at_s) if gap.until_s > poll.at_s - KEPT_S),
+            watched=tuple(observed_parts(Period(max(self._since_s, poll.at_s - KEPT_S), poll.at_s), self._hangs)),
+            reigns=self._leaderships(poll.at_s),
+            gaps=self._gaps(poll.at_s),
             happenings=self._events,
             disagreements=(*self._damage(), *self._lasting(poll.at_s)),
             placement=placement(poll.survey),
             adapted=poll.survey.is_adapted,
-            steps=self._throughput.steps,
+            steps=tuple(map(self._unless_hung, self._throughput.steps)),
             obstacles=obstacles(poll.survey),
         )
+
+    def _note_hang(self, poll: Poll) -> None:
+        if hang := hang_between(self._last, poll):
+            self._hangs = [*self._hangs, hang][-HANGS_KEPT:]
+            text = f"no polls for {duration(hang.until_s - hang.since_s)}: changes in that time are listed as of now"
+            self._events += (FeedEntry(poll.at_s, text, "watch"),)
+
+    def _leaderships(self, now_s: float) -> tuple[Leadership, ...]:
+        parts = (part for whole in self._leader_terms for part in observed_parts(whole, self._hangs))
+        return tuple(part for part in parts if part.until_s > now_s - KEPT_S)
+
+    def _gaps(self, now_s: float) -> tuple[Gap, ...]:
+        parts = (part for whole in gaps(self._leader_terms, now_s) for part in observed_gaps(whole, self._hangs))
+        return tuple(part for part in parts if part.until_s > now_s - KEPT_S)
+
+    def _unless_hung(self, step: Step) -> Step:
+        """Make a step's load unknown if the monitor hung in it. The mean of so long a time could hide an outage."""
+        has_hung = any(overlaps(step.since_s, step.until_s, hang) for hang in self._hangs)
+        return msgspec.structs.replace(step, load=None) if has_hung else step
 
     def _writes(self, poll: Poll) -> Pace | None:
         """Return the throughput and latency of commits, or None if they are not known yet.

@@ -8,7 +8,10 @@ from dataclasses import replace
 import msgspec
 from dkv_harness.cluster.access.links import Broken
 from dkv_harness.interfaces import Link
+from dkv_harness.live import server
+from dkv_harness.live.dashboard import Dashboard
 from dkv_harness.live.polls import Poll
+from dkv_harness.report import theme
 from dkv_harness.survey.shards import Leader
 from dkv_harness.survey.status import Digest, NodeStatus, Peer
 from dkv_harness.survey.survey import Member, State, Survey
@@ -64,3 +67,9 @@ def poll(
     )
     found = Poll(at_s, Survey(members, cuts), supervisor=1, can_cut=True)
     return replace(found, broken=Broken(cuts), ends=ends or {})
+
+
+def page_of(dashboard: Dashboard) -> str:
+    """The live page with this dashboard, for a file. It has no server."""
+    assets = {name: theme.asset("dkv_harness.live", name) for name in server.ASSETS} | {server.LOGO: ""}
+    return server.render(server.First(dashboard, [], "", ""), "", assets)

@@ -19,7 +19,8 @@ def drawn(width: int, height: int, nodes: int = 3, cut_off: str = "n2") -> list[
     ended = {"n1": State.KILLED}
     timeline = Timeline()
     timeline.see(poll(1_000_000, names=names))
-    timeline.see(poll(1_000_050, None, ended=ended, names=names))
+    for at_s in range(1_000_002, 1_000_051, 2):
+        timeline.see(poll(at_s, None, ended=ended, names=names))
     behind = {"n3": status("n3", "n2", 8, applied_index=40)}
     cuts = links.around([cut_off], names)
     dashboard = timeline.see(poll(1_000_051, "n2", 8, ended=ended, names=names, cuts=cuts, statuses=behind))

@@ -11,8 +11,10 @@ from collections.abc import Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 from dkv_harness.errors import UsageError
 from dkv_harness.live.clicks import check
@@ -23,7 +25,7 @@ from dkv_harness.live.timeline import Timeline
 from tests.browser import Page, program
 from tests.browser import browser as chromium
 from tests.harness.command import VERB_S, Harness
-from tests.harness.live.polls import poll
+from tests.harness.live.polls import page_of, poll
 
 OURS = {"Host": "127.0.0.1:8000", "Origin": "http://127.0.0.1:8000", "X-DKV-Token": "secret"}
 FORWARDED = "localhost:9"
@@ -240,5 +242,47 @@ async def double_click(page: Page, node: str, label: str, result: str) -> None:
     await page.until(CARD.format(node))
     await page.evaluate(f"{CARD.format(node)}.click()")
     await page.until(f"!{button}.disabled")
-    await page.evaluate(f"{button}.click(); {button}.click()")
+    is_current = "document.querySelector('#lost').hidden"  # On a busy machine the page can be briefly out of date.
+    await page.until(f"{is_current} && ({button}.click(), {button}.click(), true)")
     await page.until(f"document.querySelector('#told').textContent.includes('{result}')")
+
+
+SILENT_SERVER = """<script>
+  var stream, nowMs = 0, posts = 0;
+  EventSource = class { constructor() { stream = this; } addEventListener() {} };
+  Date.now = () => nowMs;
+  fetch = () => { posts++; return new Promise(() => {}); };
+</script>"""
+"""Stands in for a server whose stream stays open, and for the browser's clock."""
+ANSWER = "document.querySelector('#answer b').textContent"
+BAR_END = "parseFloat(document.querySelector('#leaders [title*=leads]').style.right)"
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(program() is None, reason="no Chromium is installed")
+def test_the_page_says_that_it_is_out_of_date_while_its_server_hangs(tmp_path: Path) -> None:
+    timeline = Timeline()
+    *_, last = [timeline.see(poll(at_s)) for at_s in range(100, 111)]
+    path = tmp_path / "page.html"
+    path.write_text(page_of(last).replace("<body>", f"<body>{SILENT_SERVER}"), "utf-8")
+
+    async def send(page: Page, dashboard: object) -> str:
+        data = json.dumps(msgspec.json.encode(dashboard).decode())
+        return await page.evaluate(f"stream.onmessage({{data: {data}}}), {ANSWER}")
+
+    async def hang_and_resume() -> None:
+        async with chromium(program() or "") as page:
+            await page.open(1024, 768)
+            await page.visit(path.as_uri(), "document.querySelector('#answer b')")
+            assert await page.evaluate(f"[{ANSWER}, {BAR_END}]") == ["HEALTHY", 0]
+            await page.evaluate("nowMs = 10000")
+            await page.until(f"{ANSWER} === 'OUT OF DATE'")
+            assert await page.evaluate(BAR_END) == 50, "the last 10 of 20 s are blank"
+            assert "healthy" not in await page.evaluate("document.title")
+            assert await page.evaluate(f"{BUTTON.format('kill -9 n1')}.click(), posts") == 0
+            assert await send(page, last) == "OUT OF DATE", "the same poll again is no news"
+            assert await send(page, timeline.see(poll(120))) == "HEALTHY"
+            assert await page.evaluate(BAR_END) == 50
+            assert page.complaints == []
+
+    asyncio.run(hang_and_resume())

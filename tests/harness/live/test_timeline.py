@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
 from dataclasses import replace
 
 import pytest
 from dkv_harness.cluster.access import links
+from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.live.dashboard import NOTHING, Dashboard
 from dkv_harness.live.meters import Meters
+from dkv_harness.live.monitor import Monitor
 from dkv_harness.live.polls import KEPT_S, Poll
 from dkv_harness.live.timeline import Timeline
 from dkv_harness.survey.status import Digest
@@ -22,6 +25,10 @@ KILLED = {"n1": State.KILLED}
 def seen(*polls: Poll) -> Dashboard:
     timeline = Timeline()
     return [timeline.see(one) for one in polls][-1]
+
+
+def each_second(first_s: int, last_s: int, *arguments, **fields) -> list[Poll]:
+    return [poll(at_s, *arguments, **fields) for at_s in range(first_s, last_s + 1)]
 
 
 def gaps(dashboard: Dashboard) -> list[tuple[float, float, bool, bool]]:
@@ -52,9 +59,9 @@ AROUND_N1, CLAIMING = links.around(["n1"], ["n1", "n2", "n3"]), {"n1": status("n
             [(10.1, 11.2, True, False)],
         ),
         ([poll(10), poll(11, None, statuses=DEAF), poll(12)], []),
-        ([poll(10), poll(11, None, statuses=DEAF), poll(17)], [(10.0, 17.0, True, False)]),
+        ([poll(10), *each_second(11, 16, None, statuses=DEAF), poll(17)], [(10.0, 17.0, True, False)]),
         (
-            [poll(10), poll(11, None, statuses=DEAF), poll(17, None, ended=KILLED, ends={"n1": 16.9})],
+            [poll(10), *each_second(11, 16, None, statuses=DEAF), poll(17, None, ended=KILLED, ends={"n1": 16.9})],
             [(10.0, 17.0, True, True)],
         ),
         ([poll(10, None)], []),
@@ -79,6 +86,53 @@ def test_periods_without_a_leader_are_derived_from_the_polls(
     polls: list[Poll], found: list[tuple[float, float, bool, bool]]
 ) -> None:
     assert gaps(seen(*polls)) == found
+
+
+@pytest.mark.parametrize(
+    ("now_s", "found"), [(135, [(10, 40, True, False)]), (159, [(10, 40, True, False)]), (161, [])]
+)
+def test_an_outage_stays_while_any_of_it_is_on_the_chart(now_s, found) -> None:
+    dashboard = seen(poll(10), *each_second(11, 39, None, ended=KILLED), *each_second(40, now_s, "n2", 8, ended=KILLED))
+    assert gaps(dashboard) == found
+    assert [leadership.leader for leadership in dashboard.reigns] == ["n2"]
+
+
+DIED_UNSEEN = {"ended": KILLED, "ends": {"n1": 29.99}}
+"""A monitor that hung learns of a process's end only when it resumes."""
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "led", "leaderless"),
+    [
+        (poll(11), each_second(30, 31), [("n1", 10, 11), ("n1", 30, 31)], []),
+        (poll(11), each_second(30, 31, "n2", 8, **DIED_UNSEEN), [("n1", 10, 11), ("n2", 30, 31)], []),
+        (poll(11), each_second(30, 31, None, **DIED_UNSEEN), [("n1", 10, 11)], [(30, 31, True)]),
+        (poll(11, None), each_second(30, 31, "n2", 8), [("n1", 10, 10), ("n2", 30, 31)], [(10, 11, False)]),
+        (poll(11, None), each_second(30, 31, None), [("n1", 10, 10)], [(10, 11, False), (30, 31, True)]),
+    ],
+    ids=["the same leader", "another leader", "an outage began", "an outage ended", "an outage went on"],
+)
+def test_the_time_in_which_the_monitor_hung_stays_blank(before, after, led, leaderless) -> None:
+    dashboard = seen(poll(10), before, *after)
+    assert [(each.leader, each.since_s, each.until_s) for each in dashboard.reigns] == led
+    assert [(gap.since_s, gap.until_s, gap.open) for gap in dashboard.gaps] == leaderless
+    assert all(gap.is_partial for gap in dashboard.gaps)
+    assert [(period.since_s, period.until_s) for period in dashboard.watched] == [(10, 11), (30, 31)]
+    assert [step.load for step in dashboard.steps if step.since_s < 30 and step.until_s > 11] == [None]
+    assert any(entry.text.startswith("no polls for 19.0 s") for entry in dashboard.happenings)
+
+
+def test_a_poll_in_which_the_monitor_hung_is_repeated(tmp_path, monkeypatch) -> None:
+    monitor = Monitor(RunDir(tmp_path))
+    polls = [poll(30, None, statuses=DEAF), poll(30.1)]
+
+    async def poll_once() -> Poll:
+        return polls.pop(0)
+
+    monkeypatch.setattr(monitor, "_now_s", lambda: 10)
+    monkeypatch.setattr(monitor, "_poll_once", poll_once)
+    assert asyncio.run(monitor.poll()).at_s == 30.1
+    monitor.close()
 
 
 def test_a_new_term_starts_a_new_leadership_period_even_with_the_same_leader() -> None:

@@ -66,6 +66,10 @@ function showResult(command, result) {
 
 async function act(verb, nodes, group) {
   const command = { verb, nodes, group };
+  if (isOutdated) { // A server that hangs would run the command whenever it resumes.
+    showResult(command, { done: false, told: ['not sent, because the page is out of date'] });
+    return;
+  }
   const words = [verb, ...nodes].join(' ');
   sent.add(words);
   write(byId('told'), '');

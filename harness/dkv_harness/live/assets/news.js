@@ -1,8 +1,10 @@
 /* The answer on top, what is wrong below it, clients' traffic, and what happened. */
 
 function showAnswer(dashboard) {
-  const [word, ...facts] = dashboard.headline.split(' · ');
-  byId('answer').className = dashboard.health.replace(' ', '-');
+  const headline = isOutdated ? `OUT OF DATE · no news of the cluster since ${clock(dashboard.at_s)}` : dashboard.headline;
+  const [word, ...facts] = headline.split(' · ');
+  byId('answer').className = isOutdated ? 'outdated' : dashboard.health.replace(' ', '-');
+  byId('lost').hidden = !isOutdated;
   byId('answer').replaceChildren(make('b', { textContent: word }), ...facts.map((fact) => make('bdi', { textContent: fact })));
   document.title = `${word.toLowerCase()} · dkv`;
   const troubles = [

@@ -5,9 +5,11 @@ const [SPAN_S_MIN, SPAN_S_MAX] = [2, 120];
 const FLAGS = { killed: '×', dead: '×', stopped: '■', paused: '‖', running: '▲', members: '+' };
 const LABEL_PX = 80;
 
+/** While the page is out of date, the axis moves on, and the time since the last dashboard stays blank. */
 function showTimeline(dashboard) {
-  const spanS = Math.max(SPAN_S_MIN, Math.min(SPAN_S_MAX, dashboard.at_s - dashboard.since_s));
-  const share = (atS) => 1 - (dashboard.at_s - atS) / spanS;
+  const nowS = dashboard.at_s + (isOutdated ? silenceS() : 0);
+  const spanS = Math.max(SPAN_S_MIN, Math.min(SPAN_S_MAX, nowS - dashboard.since_s));
+  const share = (atS) => 1 - (nowS - atS) / spanS;
   const shown = dashboard.happenings.filter((one) => share(one.at_s) >= 0);
   const leaders = new Set(dashboard.reigns.map((leadership) => leadership.leader));
   const named = new Set([...leaders, ...shown.map((one) => one.node)]);
@@ -38,9 +40,13 @@ function trackOf(name, dashboard, shown, share) {
     flag.style.left = percent(share(one.at_s));
     return flag;
   });
-  const watched = make('i', { className: 'watched' });
-  watched.style.left = percent(share(dashboard.since_s));
-  return [watched, ...bars, ...flags];
+  const watched = dashboard.watched.map((period) => {
+    const line = make('i', { className: 'watched' });
+    line.style.left = percent(share(period.since_s));
+    line.style.right = percent(1 - share(period.until_s));
+    return line;
+  });
+  return [...watched, ...bars, ...flags];
 }
 
 function linkMarkers(shown, share) {
@@ -56,14 +62,15 @@ function linkMarkers(shown, share) {
 function gapMarkers(dashboard, share) {
   const labelShare = LABEL_PX / byId('timeline').clientWidth;
   let free = 1 + labelShare;
-  return dashboard.gaps.toReversed().flatMap((gap) => {
+  return dashboard.gaps.filter((gap) => share(gap.until_s) > 0).toReversed().flatMap((gap) => {
     const marker = make('div', { className: gap.seen ? 'gap' : 'gap unseen' });
     marker.style.left = percent(share(gap.since_s));
     marker.style.width = percent(share(gap.until_s) - Math.max(0, share(gap.since_s)));
     const at = share(gap.until_s);
     if (at > free - labelShare) return [marker];
     free = at;
-    const length = `${gap.seen ? '' : '< '}${duration(gap.until_s - gap.since_s)}`;
+    const bound = gap.is_partial ? '> ' : gap.seen ? '' : '< ';
+    const length = `${bound}${duration(gap.until_s - gap.since_s)}`;
     const label = make('span', { textContent: length, className: at > 1 - labelShare / 2 ? 'last' : '' });
     label.classList.toggle('unseen', !gap.seen);
     label.style.left = percent(at);

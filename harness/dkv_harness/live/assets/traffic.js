@@ -53,7 +53,7 @@ function showPlot(plot, labels, steps, share, marks, place) {
 }
 
 function describe(load) {
-  if (!load) return 'not known: a node that was serving could not be read';
+  if (!load) return 'not known: a node that was serving was not read in time';
   const rates = `served ${rate(load.served_per_s)}, failed ${rate(load.failed_per_s)}, commits ${rate(load.commits_per_s)}`;
   return `${rates}, p99 ${latency(load.p99_s)}`;
 }
