@@ -21,7 +21,50 @@ START_S = 60.0
 """A first start on a busy machine takes ten seconds."""
 ANSWER_S = 30.0
 LOOK_S = 0.05
+SCREENS = ((1440, 800), (1024, 768))
 SETTLED_JS = "new Promise(done => requestAnimationFrame(() => requestAnimationFrame(() => done(true))))"
+OVERLAPS_JS = """(() => {
+  const SLACK = 1; // for rounding
+  const found = [];
+  document.querySelectorAll('details').forEach(details => { details.open = true; });
+  const visibleSides = (box, element, cell) => {
+    let { left, right } = box;
+    for (; cell.contains(element); element = element.parentElement) {
+      if (getComputedStyle(element).overflowX === 'visible') continue;
+      const clip = element.getBoundingClientRect();
+      [left, right] = [Math.max(left, clip.left), Math.min(right, clip.right)];
+    }
+    return { left, right };
+  };
+  for (const table of document.querySelectorAll('table')) {
+    const lines = [];
+    const walker = document.createTreeWalker(table, NodeFilter.SHOW_TEXT);
+    for (let node; (node = walker.nextNode()); ) {
+      const cell = node.parentElement.closest('td, th');
+      const isShown = node.parentElement.checkVisibility({ visibilityProperty: true, opacityProperty: true });
+      if (!cell || !isShown || !node.data.trim()) continue;
+      const range = document.createRange();
+      range.selectNodeContents(node);
+      for (const box of range.getClientRects()) {
+        const { left, right } = visibleSides(box, node.parentElement, cell);
+        const padding = box.height / 4; // A line's box is higher than its letters.
+        if (right > left) lines.push({ cell, left, right, top: box.top + padding, bottom: box.bottom - padding });
+      }
+    }
+    lines.forEach((one, place) => {
+      const own = one.cell.getBoundingClientRect();
+      const text = one.cell.innerText;
+      if (one.left < own.left - SLACK || one.right > own.right + SLACK) found.push(`${text} leaves its cell`);
+      for (const other of lines.slice(place + 1)) {
+        const width = Math.min(one.right, other.right) - Math.max(one.left, other.left);
+        const height = Math.min(one.bottom, other.bottom) - Math.max(one.top, other.top);
+        const isCovered = one.cell !== other.cell && width > SLACK && height > SLACK;
+        if (isCovered) found.push(`${text} covers ${other.cell.innerText}`);
+      }
+    });
+  }
+  return [...new Set(found)];
+})()"""
 
 
 def program() -> str | None:
@@ -45,11 +88,22 @@ class Page:
         self._session = attached["sessionId"]
         for domain in ("Page", "Runtime", "Log"):
             await self._call(f"{domain}.enable")
+        await self.resize(width, height, scale)
+        scheme = {"name": "prefers-color-scheme", "value": "dark" if dark else "light"}
+        await self._call("Emulation.setEmulatedMedia", features=[scheme])
+
+    async def resize(self, width: int, height: int, scale: float = 1.0) -> None:
         await self._call(
             "Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=scale, mobile=False
         )
-        scheme = {"name": "prefers-color-scheme", "value": "dark" if dark else "light"}
-        await self._call("Emulation.setEmulatedMedia", features=[scheme])
+
+    async def overlaps(self) -> list[str]:
+        """The texts in tables that cover another or leave their cells, at each of SCREENS. It resizes the tab."""
+        found = []
+        for width, height in SCREENS:
+            await self.resize(width, height)
+            found += [f"at {width} px: {text}" for text in await self.evaluate(OVERLAPS_JS)]
+        return found
 
     async def visit(self, url: str, ready: str) -> None:
         """Load ``url`` and wait until the expression ``ready`` is true there."""

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Sequence
 from importlib.util import find_spec
 from pathlib import Path
 from random import Random
 from typing import Any
+from urllib.parse import quote
 
 import msgspec
 
@@ -44,14 +46,15 @@ def compare_history(paths: Sequence[Path], *, out: Path | None, as_json: bool, t
     tests = [_read(path, is_last=place == len(paths)) for place, path in enumerate(paths, 1)]
     found = history.judge(tests, thresholds)
     if as_json:
-        document = _document(found.last.comparison, found.undecided) | {"runs": list(trend.records(found))}
+        document = _document(found.last.comparison, found.undecided)
+        document |= {"runs": list(trend.records(found)), "since": found.since.name if found.since else None}
         print(msgspec.json.encode(document).decode())
     else:
         print(trend.text(found))
     results = Results()
     if page_path:
         with results.writing("the page"):
-            _write_page(page_path, found)
+            _write_page(page_path, found, paths)
     return results.code(found.exit_code)
 
 
@@ -71,7 +74,7 @@ def _read(path: Path, *, is_last: bool) -> Kept:
         if is_last:
             raise
         return Kept(name, None)
-    if run.manifest.get("kind") != "locust" and not run.results:
+    if not run.is_load_test and not run.results:
         raise Refused(f"{path} is a run of `bench`, and {only_tests}")
     if is_last and not run.results:
         raise Refused(f"{path} has no {recording.RESULT}, so it cannot be judged against a history: repeat that test")
@@ -88,9 +91,15 @@ def _page_path(out: Path) -> Path:
     return path
 
 
-def _write_page(path: Path, found: History) -> None:
+def _write_page(path: Path, found: History, runs: Sequence[Path]) -> None:
     from dkv_harness.compare import page  # Imported late, because it needs the extra `load`.
 
+    reports = [_link(path, run / PAGE) for run in runs]
     path.parent.mkdir(parents=True, exist_ok=True)
-    recording.write_atomically(path, page.render(found).encode(errors="backslashreplace"))
+    recording.write_atomically(path, page.render(found, reports).encode(errors="backslashreplace"))
     print(f"trend: {path}", file=sys.stderr)
+
+
+def _link(page: Path, report: Path) -> str:
+    """Return a report's URL relative to the page, so that both can be moved together; "" if there is no report."""
+    return quote(os.fsencode(os.path.relpath(report, page.parent))) if report.is_file() else ""

@@ -14,7 +14,7 @@ from random import Random
 
 import msgspec
 
-from dkv_harness.compare import bench_rows, event_rows, load_rows, notes, settings
+from dkv_harness.compare import bench_rows, event_rows, load_rows, notes, settings, titles
 from dkv_harness.compare.rows import (
     OUR_SYSTEMS,
     ComparedRow,
@@ -65,10 +65,16 @@ def with_rows(found: Comparison, rows: Sequence[ComparedRow], thresholds: Thresh
     return replace(found, rows=tuple(rows), undecided=_undecided(found.a, found.b, rows, thresholds))
 
 
+def load_of(run: Recording) -> str:
+    """Describe a load test's load. For a search, that leaves out the rates of its steps."""
+    return titles.common_part(wording.place(sample.cell) for sample in run.samples)
+
+
 def own_rows(run: Recording) -> Iterator[ComparedRow]:
     """Yield the rows of a load test beside itself, which have its values. A value of 0 may have no row."""
     yield from load_rows.of_limits(run, run, DEFAULTS)
     yield from event_rows.of_events(run, run)
+    yield from load_rows.of_guarantees(run, run)
     if not settings.limit_of(run):
         for sample in run.samples[:1]:
             yield from load_rows.of_requests(wording.place(sample.cell), sample.system, run, run, None, DEFAULTS)
@@ -87,25 +93,39 @@ def _side_by_side(a: Recording, b: Recording, rng: Random, thresholds: Threshold
         figures=tuple(msgspec.structs.replace(each, system=first) for each in b.figures),
         events=tuple(replace(each, system=first) for each in b.events),
     )
-    paired = compare(a, as_first, rng, thresholds).rows
+    paired = compare(a, as_first, rng, thresholds)
     both = f"{first} → {second}"
     by_name = [with_warnings(row, Affects.EVENTS, a, b) for row in event_rows.of_stalls_by_name(a, b)]
-    rows = [replace(row, system=both, verdict=Change.REDEFINED) for row in (*paired, *by_name)]
-    warnings = [*notes.of_run("A", a), *notes.of_run("B", b)]
+    rows = [replace(row, system=both, verdict=Change.REDEFINED) for row in (*paired.rows, *by_name)]
+    warnings = [*notes.of_machines(a, b), *notes.of_runs(a, b)]
     if differ := settings.differences(settings.comparable(a), settings.comparable(b)):
         warnings.insert(0, f"Different settings: {differ}.")
-    return Comparison(a, b, tuple(rows), tuple(warnings), f"A measured {first} and B {second}, so nothing is judged")
+    undecided = f"A measured {first} and B {second}, so nothing is judged"
+    return Comparison(a, b, tuple(rows), tuple(warnings), undecided, paired.load)
 
 
 def _concluded(
     a: Recording, b: Recording, rows: Sequence[ComparedRow], mismatch: str, thresholds: Thresholds
 ) -> Comparison:
+    load = ""
+    if a.is_load_test and b.is_load_test:
+        load = titles.common_part(row.what for row in rows if row.kind is RowKind.WORKLOAD) or load_of(b)
+        rows = [_without_load(row, load) for row in rows]
     if mismatch:
         rows = [replace(row, verdict=Change.REDEFINED) for row in rows]
     elif disturbances.of_rounds(b.results):
         rows = [_as_disturbed(row) for row in rows]
     undecided = mismatch or _undecided(a, b, rows, thresholds)
-    return Comparison(a, b, (*rows, *load_rows.of_guarantees(a, b)), tuple(notes.of_comparison(a, b, rows)), undecided)
+    warnings = tuple(notes.of_comparison(a, b, rows))
+    return Comparison(a, b, (*rows, *load_rows.of_guarantees(a, b)), warnings, undecided, load)
+
+
+def _without_load(row: ComparedRow, load: str) -> ComparedRow:
+    """Give a row of all requests a short label. It keeps what ``load`` lacks, such as the rate of a search's step."""
+    if row.kind is not RowKind.WORKLOAD:
+        return row
+    own = [part for part in row.what.split(", ") if part not in load.split(", ")]
+    return replace(row, subject=", ".join([wording.ALL, *own]))
 
 
 def _as_disturbed(row: ComparedRow) -> ComparedRow:
@@ -143,7 +163,7 @@ def _undecided(a: Recording, b: Recording, rows: Sequence[ComparedRow], threshol
     events = (RowKind.EVENT, RowKind.FAILOVER)
     if unjudged := {row.what: None for row in rows if row.kind in events and row.verdict is Change.FEW}:
         return f"measured too seldom in one of the runs, or under other conditions: {'; '.join(unjudged)}"
-    if doubtful := [f"{row.what} ({row.unit})" for row in rows if row.verdict is Change.MAYBE_WORSE]:
+    if doubtful := [titles.title(row) for row in rows if row.verdict is Change.MAYBE_WORSE]:
         return f"possibly a regression, but too noisy to be sure: {'; '.join(doubtful)}. Measure for longer"
     if settings.have_alike_limits(a, b) is False:
         return "the searches for the limit differ, or one did not end"

@@ -11,8 +11,8 @@ from dataclasses import replace
 from pathlib import Path
 from random import Random
 
-from dkv_harness.compare import comparison, pooling
-from dkv_harness.compare.rows import ComparedRow, Comparison
+from dkv_harness.compare import comparison, pooling, titles
+from dkv_harness.compare.rows import ComparedRow, Comparison, RowKind
 from dkv_harness.errors import Refused
 from dkv_harness.measure.files import CSV, ROUNDS, SEARCH
 from dkv_harness.results import recording
@@ -41,11 +41,13 @@ def compare(a: Path, b: Path, rng: Random, thresholds: Thresholds = DEFAULTS) ->
     values_b = _values(b)
     common = [value for value in values_a if value in values_b]
     rows: list[ComparedRow] = []
+    loads: list[str] = []
     notes: dict[str, list[str]] = {}
     undecided: dict[str, list[str]] = {}
     for value in common:
         for found in _of_value(a / value, b / value, rng, thresholds):
-            rows += [replace(row, what=f"{value}: {row.what}") for row in found.rows]
+            rows += [replace(row, what=f"{value}: {row.what}", subject=f"{value}: {row.label}") for row in found.rows]
+            loads += [found.load] if any(row.kind is RowKind.WORKLOAD for row in found.rows) else []
             for warning in found.warnings:
                 notes.setdefault(warning, []).append(value)
             if found.undecided:
@@ -59,7 +61,7 @@ def compare(a: Path, b: Path, rng: Random, thresholds: Thresholds = DEFAULTS) ->
         reasons.append("B was interrupted before it had reached all its values")
     if not rows:
         reasons.append("the curves have no measured value in common")
-    return Comparison(_named(a), _named(b), tuple(rows), tuple(warnings), "; ".join(reasons))
+    return Comparison(_named(a), _named(b), tuple(rows), tuple(warnings), "; ".join(reasons), titles.common_part(loads))
 
 
 def _named(path: Path) -> Recording:

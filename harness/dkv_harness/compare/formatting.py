@@ -2,22 +2,34 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Iterable, Iterator, Sequence
+
+from rich.cells import cell_len, set_cell_size
+from rich.console import Console
+from rich.text import Text
+
 from dkv.notation import counted
+from dkv_harness.compare import titles
 from dkv_harness.compare.rows import (
     OUR_SYSTEMS,
     ComparedRow,
     Comparison,
 )
-from dkv_harness.results import record, statistics, wording
+from dkv_harness.results import disturbances, record, statistics, wording
 from dkv_harness.results.changes import (
     TOO_NOISY,
     Change,
     verdict_text,
 )
 from dkv_harness.results.wording import OURS
-from dkv_harness.runtime.terminal import table
+from dkv_harness.runtime.terminal import clean, table
 
 HEAD = ("what", "system", "A", "B", "B/A", "beside a peer, B/A", "verdict")
+WIDTH = 120
+"""The columns that the output fits, except for the table of a benchmark, whose rows each describe a workload."""
+LABEL_WIDTH_MIN = 12
+CLAUSE_END = re.compile(r", and |; |\. | \(and ")
 
 
 def texts(row: ComparedRow) -> tuple[str, ...]:
@@ -27,7 +39,7 @@ def texts(row: ComparedRow) -> tuple[str, ...]:
         label = wording.style(row.peer).label
         beside = f"{wording.ratio(row.beside_median, row.beside)} ({label})"
     return (
-        row.what,
+        row.label,
         wording.style(row.system).label,
         f"{wording.number(row.a)} {row.unit}".strip() + (record.MARK if "A" in row.warned else ""),
         f"{wording.number(row.b)} {row.unit}".strip() + (record.MARK if "B" in row.warned else ""),
@@ -37,8 +49,69 @@ def texts(row: ComparedRow) -> tuple[str, ...]:
     )
 
 
+def cells(comparison: Comparison) -> list[list[str]]:
+    """Return the headings and the rows of the table, without the columns that tell nothing."""
+    rows = [texts(row) for row in comparison.rows]
+    left_out = set()
+    if not any(row.beside for row in comparison.rows):
+        left_out.add("beside a peer, B/A")
+    if comparison.load and len({row.system for row in comparison.rows}) <= 1:
+        left_out.add("system")
+    return [[cell for head, cell in zip(HEAD, row, strict=True) if head not in left_out] for row in (HEAD, *rows)]
+
+
 def text(comparison: Comparison) -> str:
     """Format the comparison for a terminal: the overall result, then the warnings, then the table."""
+    head = [f"A: {comparison.a.name}", f"B: {comparison.b.name}"]
+    head += [f"load: {comparison.load}"] if comparison.load else []
+    answers = [_counts(comparison)]
+    if comparison.load and (slower := titles.worst_first(row for row in comparison.rows if row.is_regression)):
+        answers.insert(0, f"REGRESSION: {titles.change(slower[0])}{titles.others(slower)}")
+    answers += [f"undecided: {comparison.undecided}"] if comparison.undecided else []
+    disturbed = (disturbances.of_rounds(run.results) for run in (comparison.a, comparison.b))
+    said = [sentence for sentence in disturbed if sentence and sentence in comparison.undecided]
+    notes = [warning for warning in comparison.warnings if not any(sentence in warning for sentence in said)]
+    notes += [record.MARK_LEGEND] if any(row.warned for row in comparison.rows) else []
+    lines = [*wrapped(head), "", *wrapped(answers), *wrapped(f"note: {note}" for note in notes)]
+    rows = cells(comparison)
+    return "\n".join([*lines, "", *(fitted_table(rows) if comparison.load else table(rows))]) + "\n"
+
+
+def wrapped(paragraphs: Iterable[str], width: int = WIDTH) -> Iterator[str]:
+    """Yield the escaped lines of the paragraphs. All lines of a paragraph but its first are indented."""
+    console = Console()
+    for paragraph in map(clean, paragraphs):
+        if cell_len(paragraph) <= width:
+            yield paragraph
+            continue
+        for number, line in enumerate(Text(paragraph).wrap(console, width - 2)):
+            yield ("  " if number else "") + line.plain.rstrip()
+
+
+def shortened(line: str) -> str:
+    """Escape a line, and leave out its last clauses until it fits WIDTH. If even the first is too long, cut that."""
+    line = clean(line)
+    ends = [len(line), *reversed([end.start() for end in CLAUSE_END.finditer(line)])]
+    fitting = next((line[:end] for end in ends if cell_len(line[:end]) <= WIDTH), None)
+    return fitting or f"{set_cell_size(line, WIDTH - 1)}…"
+
+
+def fitted_table(rows: Sequence[Sequence[str]], numbers_from: int = 99) -> list[str]:
+    """Format a table of at most WIDTH columns. A label in the first column that is too long continues below."""
+    label_width = max(LABEL_WIDTH_MIN, WIDTH - width_of([["", *row[1:]] for row in rows]))
+    lines = []
+    for label, *others in rows:
+        first, *more = wrapped([label], label_width)
+        lines += [[first, *others], *([line, *[""] * len(others)] for line in more)]
+    return table(lines, numbers_from)
+
+
+def width_of(rows: Sequence[Sequence[str]]) -> int:
+    return max(map(cell_len, table(rows)))
+
+
+def _counts(comparison: Comparison) -> str:
+    """Count dkv's results by their verdicts, in a sentence."""
     slower = [row for row in comparison.rows if row.is_regression]
     faster = [row for row in comparison.rows if row.system in OUR_SYSTEMS and row.verdict is Change.FASTER]
     results = [row for row in comparison.rows if row.verdict is not Change.SHOWN]
@@ -57,14 +130,4 @@ def text(comparison: Comparison) -> str:
         answer = f"no result of {OURS} is in both runs"
     if not ours and results and is_unjudged:
         answer = f"{counted(len(results), 'result')} shown side by side"
-    lines = [
-        f"A: {comparison.a.name}",
-        f"B: {comparison.b.name}",
-        "",
-        answer,
-    ]
-    lines += [f"undecided: {comparison.undecided}"] if comparison.undecided else []
-    lines += [f"note: {warning}" for warning in comparison.warnings]
-    if any(row.warned for row in comparison.rows):
-        lines.append(f"note: {record.MARK_LEGEND}")
-    return "\n".join([*lines, "", *table([HEAD, *map(texts, comparison.rows)])]) + "\n"
+    return answer

@@ -17,8 +17,8 @@ from typing import NamedTuple
 
 from dkv.errors import CompareExit
 from dkv.notation import counted
-from dkv_harness.compare import comparison, formatting, pooling, settings
-from dkv_harness.compare.rows import ComparedRow, Comparison
+from dkv_harness.compare import comparison, pooling, settings, titles
+from dkv_harness.compare.rows import ComparedRow, Comparison, RowKind
 from dkv_harness.results import changes, disturbances, spontaneous, statistics
 from dkv_harness.results.changes import DEFAULTS, RATE_UNIT, Change, Thresholds
 from dkv_harness.results.record import Result
@@ -34,7 +34,10 @@ They show the noise of the machine. With all of them, one slow test would hide e
 """
 
 Values = dict[tuple[str, str], float]
-"""A test's results, by the ``what`` and the ``unit`` of their rows."""
+"""A test's results, by the ``key`` of their rows."""
+
+NOT_BETTER = (Change.SLOWER, Change.DISTURBED, Change.MAYBE_WORSE, Change.NOISY, Change.FEW, Change.RARE)
+"""The verdicts on a result that do not show that its regression has ended."""
 
 
 class Kept(NamedTuple):
@@ -76,6 +79,16 @@ class Entry:
     status: Status
     reason: str = ""
     comparison: Comparison | None = None
+    own_rows: tuple[ComparedRow, ...] = ()
+    """The test's values, as ``comparison.own_rows`` yields them. A test with other settings has none."""
+
+    @property
+    def regressions(self) -> list[ComparedRow]:
+        """The results that regressed, the worst first. A broken guarantee is one even without a baseline."""
+        broken = [replace(row, a=0) for row in self.own_rows if row.kind is RowKind.GUARANTEES]
+        rows = self.comparison.rows if self.comparison else ()
+        others = (row for row in rows if row.is_regression and row.kind is not RowKind.GUARANTEES)
+        return broken + titles.worst_first(others)
 
     @property
     def result(self) -> Result | None:
@@ -92,6 +105,25 @@ class History:
     @property
     def last(self) -> Entry:
         return self.entries[-1]
+
+    @property
+    def since(self) -> Entry | None:
+        """The test since which the last test's worst regression has lasted; None if the last is no regression.
+
+        A test in between that says nothing about that result, such as a disturbed one, does not interrupt it.
+        """
+        if not self.last.regressions:
+            return None
+        key = self.last.regressions[0].key
+        first = self.last
+        for entry in reversed(self.entries):
+            rows = entry.comparison.rows if entry.comparison else ()
+            has_ended = any(row.key == key and row.verdict not in NOT_BETTER for row in rows)
+            if any(row.key == key for row in entry.regressions):
+                first = entry
+            elif has_ended or entry.status.counts or entry.status is Status.REGRESSION:
+                break
+        return first
 
     @property
     def exit_code(self) -> CompareExit:
@@ -135,9 +167,10 @@ def judge(tests: Sequence[Kept], thresholds: Thresholds = DEFAULTS) -> History:
         baseline = tuple(counting)
         found = _against([*counting.values()], judged, thresholds) if counting else None
         status, reason = _status(run, found, is_accepted=is_accepted)
-        entries.append(Entry(name, run, status, reason, found))
+        own_rows = tuple(comparison.own_rows(judged))
+        entries.append(Entry(name, run, status, reason, found, own_rows))
         if status.counts:
-            counting[place] = judged, {(row.what, row.unit): row.a for row in comparison.own_rows(judged)}
+            counting[place] = judged, {row.key: row.a for row in own_rows}
     return History(tuple(entries), baseline)
 
 
@@ -166,7 +199,7 @@ def _within_history(row: ComparedRow, recent: Sequence[Values], thresholds: Thre
     """Withdraw a row's regression unless its value is worse than in each of the ``recent`` tests."""
     if row.verdict not in (Change.SLOWER, Change.MAYBE_WORSE):
         return row
-    earlier = [values[row.what, row.unit] for values in recent if (row.what, row.unit) in values]
+    earlier = [values[row.key] for values in recent if row.key in values]
     if row.unit != RATE_UNIT:
         is_worst = all(row.b > value for value in earlier)
         return row if is_worst else replace(row, verdict=Change.SEEN_BEFORE)
@@ -197,7 +230,5 @@ def _status(run: Recording, found: Comparison | None, *, is_accepted: bool) -> t
 
 
 def _changes(rows: Sequence[ComparedRow]) -> str:
-    """Describe the first of the rows, and count the others."""
-    what, _, before, after, *_ = formatting.texts(rows[0])
-    others = f", and {counted(len(rows) - 1, 'other result')}" if rows[1:] else ""
-    return f"{what}: {before} → {after}{others}"
+    """Describe the worst of the rows, and count the others."""
+    return titles.change(titles.worst_first(rows)[0]) + titles.others(rows)

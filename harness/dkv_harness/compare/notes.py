@@ -19,22 +19,23 @@ from dkv_harness.results.measurements import (
     FAULTS,
     LIMITED_BY,
 )
-from dkv_harness.results.recording import Recording
+from dkv_harness.results.recording import Recording, machine
 from dkv_harness.runtime.terminal import clean
 
 
 def of_comparison(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> Iterator[str]:
-    yield _method(rows)
-    for what in ("host", "versions", "load"):
-        differ = settings.differences(a.manifest.get(what), b.manifest.get(what))
-        if differ:
+    if not (a.is_load_test and b.is_load_test):  # All load tests are compared in one way, which the manual describes.
+        yield _method(rows)
+    yield from of_machines(a, b)
+    for what in ("versions", "load"):
+        if differ := settings.differences(a.manifest.get(what), b.manifest.get(what)):
             yield f"Different {what}: {differ}."
+    named_faults = []
     if (a.manifest.get(FAULTS) or b.manifest.get(FAULTS)) and (differ := settings.differences(_faults(a), _faults(b))):
         yield f"Different faults at the start: {clean(differ)}."
-    if "locust" in (a.manifest.get("kind"), b.manifest.get("kind")):
-        yield "The rounds of a load test are stretches of one test, so they are more alike than two tests would be."
-        if not (a.results and b.results):
-            yield "A run from before 0.13 has no result record: only whole seconds are compared, and no request names."
+        named_faults = [clean(fault) for run in (a, b) for fault in run.manifest.get(FAULTS) or ()]
+    if (a.is_load_test or b.is_load_test) and not (a.results and b.results):
+        yield "A run from before 0.13 has no result record: only whole seconds are compared, and no request names."
     if event_rows.have_close_recovery_definitions(a, b):
         yield "Recovery is shown but not judged: dkv 0.16 measures it differently. Repeat the older run to judge it."
     if lengthened := dict.fromkeys(row.what for row in rows if row.verdict is Change.LENGTHENED):
@@ -42,8 +43,7 @@ def of_comparison(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> It
             f"Shown but not judged: {'; '.join(lengthened)}. Since dkv 0.17, an event's row lasts as long as its "
             "disturbance. Repeat the older run to judge it."
         )
-    yield from of_run("A", a)
-    yield from of_run("B", b)
+    yield from (note for note in of_runs(a, b) if not note.endswith(tuple(named_faults)))
     speeds = machine_speed.bare_rate(a), machine_speed.bare_rate(b)
     if speeds[0] and speeds[1]:
         times = wording.number(statistics.ratio(speeds[1].median, speeds[0].median))
@@ -53,18 +53,36 @@ def of_comparison(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> It
         yield f"Peers changed too, in {counted(len(peers), 'row')}: the machine or their versions may differ."
 
 
-def of_run(name: str, run: Recording) -> Iterator[str]:
+def of_machines(a: Recording, b: Recording) -> Iterator[str]:
+    if differ := settings.differences(machine(a.manifest), machine(b.manifest)):
+        yield f"Different host: {differ}."
+    if a.cpu_model and b.cpu_model and a.cpu_model != b.cpu_model:
+        yield f"Different CPU: {clean(a.cpu_model)} → {clean(b.cpu_model)}."
+
+
+def of_runs(a: Recording, b: Recording) -> Iterator[str]:
+    """Yield the notes on each run by itself. One that holds for both runs is yielded once."""
+    of_a = [*_of_run(a)]
+    of_b = [*_of_run(b)]
+    for note in dict.fromkeys(of_a + of_b):
+        names = [name for name, own in (("A", of_a), ("B", of_b)) if note in own]
+        before, after = note
+        yield f"{before}{' and '.join(names)}{after}"
+
+
+def _of_run(run: Recording) -> Iterator[tuple[str, str]]:
+    """Yield each note on a run as the texts before and after the run's name."""
     if run.manifest.get("held") is False:
-        yield f"{name} FAILED: {clean('; '.join(run.manifest.get('missed', ['its report tells why'])))}"
+        yield "", f" FAILED: {clean('; '.join(run.manifest.get('missed', ['its report tells why'])))}"
     for warning in run.manifest.get("warnings", ()):
-        yield f"WARNING in {name}: {clean(warning)}"
+        yield "WARNING in ", f": {clean(warning)}"
     if limited_by := run.manifest.get(LIMITED_BY):
-        yield f"{name} was limited by {clean(limited_by)}."
+        yield "The search in ", f" was limited by {clean(limited_by)}."
     failures = whole_runs.failures_of(run.samples)
     if run.results and not settings.limit_of(run):
         failures = whole_runs.recorded_failures([result.all for result in run.results])
     if failures.failed:
-        yield f"In {name} {counted(failures.failed, 'request')} failed ({failures.share:.2%})."
+        yield "In ", f" {counted(failures.failed, 'request')} failed ({failures.share:.2%})."
 
 
 def of_unmatched(a: Recording, b: Recording) -> Iterator[str]:

@@ -10,16 +10,22 @@ from typing import TypeVar
 
 import msgspec
 
+from dkv_harness.results.measurements import CPU_MODEL
 from dkv_harness.results.recording import Recording
 
 Item = TypeVar("Item")
 
 
 def joined(runs: Sequence[Recording]) -> Recording:
-    """Return one run with the samples, verdicts and warnings of all. Its other fields are those of the first."""
+    """Return one run with the samples, verdicts and warnings of all. Its other fields are those of the first.
+
+    It names the CPU models of all, so that a comparison notes one that any of them had.
+    """
     manifest = {**runs[0].manifest, "held": all(run.manifest.get("held") for run in runs)}
     for name in ("missed", "warnings"):
         manifest[name] = [f"{run.name}: {text}" for run in runs for text in run.manifest.get(name, ())]
+    if models := dict.fromkeys(run.cpu_model for run in runs if run.cpu_model):
+        manifest["host"] = {**manifest.get("host", {}), CPU_MODEL: " and ".join(models)}
     events = (replace(row, round=number) for number, run in enumerate(runs, 1) for row in run.events)
     figures = (
         msgspec.structs.replace(alike[0], value=median(figure.value for figure in alike))

@@ -69,6 +69,18 @@ class ComparedRow:
     kind: RowKind
     column: str = ""
     """For an event, the key of the column in its table, such as ``stall_ms``."""
+    subject: str = ""
+    """``what`` without the description of a load test's load, which the ``Comparison`` has; "" if it is the same."""
+
+    @property
+    def label(self) -> str:
+        """What a table calls the row."""
+        return self.subject or self.what
+
+    @property
+    def key(self) -> tuple[str, str]:
+        """What identifies the result among the runs of a history."""
+        return self.what, self.unit
 
     @property
     def is_regression(self) -> bool:
@@ -96,6 +108,8 @@ class Comparison:
     warnings: tuple[str, ...]
     undecided: str = ""
     """The reason why the comparison cannot rule out a regression, or "" if it can."""
+    load: str = ""
+    """The description of the load, if the runs are load tests."""
 
     @property
     def exit_code(self) -> int:

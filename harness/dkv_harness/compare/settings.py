@@ -67,7 +67,7 @@ def _other_settings(a: Recording, b: Recording) -> str:
     after = {name: known_b[name] for name in before}
     cells_a = statistics.by_cell(a.samples).keys()
     cells_b = statistics.by_cell(b.samples).keys()
-    have_other_results = a.manifest.get("kind") != "locust" and (a.figures or a.events)
+    have_other_results = not a.is_load_test and (a.figures or a.events)
     if cells_a and cells_b and cells_a.isdisjoint(cells_b) and not (have_other_results or have_alike_limits(a, b)):
         before |= _settings(a)
         after |= _settings(b)
@@ -126,5 +126,5 @@ def differences(a: Any, b: Any) -> str:
     """Describe how two manifest fields differ, such as ``etcd 3.4.23 → 3.5.1``; "" if they do not."""
     if not isinstance(a, dict) or not isinstance(b, dict):
         return "" if a == b else f"{a} → {b}"
-    keys = [key for key in {**a, **b} if a.get(key) != b.get(key) and key != "load_average_before"]
+    keys = [key for key in {**a, **b} if a.get(key) != b.get(key)]
     return ", ".join(f"{key} {a.get(key, 'none')} → {b.get(key, 'none')}" for key in keys)

@@ -1,211 +1,203 @@
-"""Shows a ``History``: as a table with a row for each test, as records for JSON, and as charts. Pure."""
+"""Shows a ``History``: as a verdict, as a table with a row for each test, and as records for JSON. Pure."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from dkv.errors import CompareExit
-from dkv.notation import counted
-from dkv_harness.bench.events.tables import tables_of
-from dkv_harness.compare import formatting
+from dkv_harness.compare import comparison, formatting, quantities, titles
 from dkv_harness.compare.history import Entry, History, Status
-from dkv_harness.results import record, whole_runs, wording
-from dkv_harness.results.plots import Curves, Line, Point
+from dkv_harness.compare.rows import ComparedRow, RowKind
+from dkv_harness.measure import merging
+from dkv_harness.results import record, wording
+from dkv_harness.results.changes import FAILED_UNIT, RATE_UNIT
+from dkv_harness.results.event_result import STALL
 from dkv_harness.results.record import Affects
-from dkv_harness.results.statistics import spread
-from dkv_harness.runtime.terminal import clean, table
+from dkv_harness.runtime.terminal import clean
 
 ACCEPTED = "accepted"
 """The name of the file with which a user makes a test the new level."""
-TICKS_MAX = 10
-"""The most labels that fit below a chart."""
-HOLLOW = "Tests with a hollow marker, and regressions, do not count for the later ones"
-REGRESSION_STYLE = wording.Style("regression", wording.style(wording.OURS).light, wording.style(wording.OURS).dark, "X")
-LINE_STYLES = tuple(style for style in wording.SERIES_STYLES if style.light != REGRESSION_STYLE.light)
+BEGAN, VERSION, CAUSE = "began, UTC", "version", "cause"
+DISPENSABLE = (BEGAN, VERSION, CAUSE)
+"""The columns that a terminal's table gives up if it is too wide, in this order."""
 
-Quantity = Callable[[Entry], float | None]
-
-
-def _rate_per_s(entry: Entry) -> float | None:
-    if entry.result is None:
-        return None
-    return entry.result.limit.rate_per_s if entry.result.limit else entry.result.all.rate_per_s
+Selector = Callable[[ComparedRow], bool]
+"""Tells whether a compared row is about a certain result."""
 
 
-def _p50_ms(entry: Entry) -> float | None:
-    return entry.result.all.percentile_ms(50) if entry.result else None
+def of_all_requests(unit: str) -> Selector:
+    return lambda row: row.kind in (RowKind.WORKLOAD, RowKind.LIMIT) and row.unit == unit
 
 
-def _p99_ms(entry: Entry) -> float | None:
-    return entry.result.all.percentile_ms(99) if entry.result else None
+def is_stall(row: ComparedRow) -> bool:
+    return row.kind is RowKind.EVENT and row.column == STALL.key
 
 
-def _failed(entry: Entry) -> int | None:
-    return entry.result.all.failed if entry.result else None
+class Cell(NamedTuple):
+    """A cell of the table of tests. ``has_regressed`` says that the result in it is a regression."""
+
+    text: str
+    has_regressed: bool = False
 
 
-def _failed_per_cent(entry: Entry) -> float | None:
-    return 100 * whole_runs.recorded_failures([entry.result.all]).share if entry.result else None
+def columns(history: History) -> dict[str, list[Cell]]:
+    """Return the table of tests by its headings, without the columns that no test fills."""
+    rows = [_row(number, entry) for number, entry in enumerate(history.entries, 1)]
+    found = {head: [row[head] for row in rows] for head in rows[0]}
+    return {head: cells for head, cells in found.items() if any(cell.text != wording.NOTHING for cell in cells)}
 
 
-def _stalls_ms(entry: Entry) -> dict[str, float]:
-    """Return the stall of each listed event by its number and command. An endless one is infinite."""
-    stalls_ms = {}
-    for events in tables_of(entry.run.events if entry.run else ()):
-        for number, command in enumerate(events.listed.commands, 1):
-            if (stall_ms := events.median(number, events.systems[0], "stall_ms")) is not None:
-                stalls_ms[f"{number} {command}"] = stall_ms
-    return stalls_ms
+def _row(number: int, entry: Entry) -> dict[str, Cell]:
+    def cell(text: str, selector: Selector) -> Cell:
+        return Cell(text, any(map(selector, entry.regressions)))
+
+    failed = quantities.failed(entry)
+    longest_stall_ms = max(quantities.stalls_ms(entry).values(), default=None)
+    return {
+        "run": Cell(f"{number} {entry.name}"),
+        "verdict": Cell(entry.status),
+        CAUSE: Cell(quantities.cause(entry) or wording.NOTHING),
+        "per s": cell(_number(entry, quantities.rate_per_s(entry), Affects.THROUGHPUT), of_all_requests(RATE_UNIT)),
+        "p50 ms": cell(_number(entry, quantities.p50_ms(entry), Affects.LATENCY), of_all_requests("ms p50")),
+        "p99 ms": cell(_number(entry, quantities.p99_ms(entry), Affects.LATENCY), of_all_requests("ms p99")),
+        "failed": cell(wording.NOTHING if failed is None else f"{failed:,}", of_all_requests(FAILED_UNIT)),
+        "stall ms": cell(
+            _number(entry, longest_stall_ms, Affects.EVENTS), lambda row: is_stall(row) and row.b == longest_stall_ms
+        ),
+        BEGAN: Cell(quantities.began(entry) or wording.NOTHING),
+        VERSION: Cell(quantities.version(entry) or wording.NOTHING),
+    }
 
 
-def _began(entry: Entry) -> str:
-    """Return the UTC date and time of the test, to the minute."""
-    began = str(entry.run.manifest.get("began", "")) if entry.run else ""
-    return began[: len("2000-01-01T00:00")].replace("T", " ")
-
-
-def _version(entry: Entry) -> str:
-    """Return the version of the nodes, such as ``0.17.0 (compiled)``."""
-    version = entry.run.manifest.get("versions", {}).get("dkv", "") if entry.run else ""
-    return str(version).removeprefix("dkv ")
-
-
-def cells(history: History) -> list[list[str]]:
-    """Return the headings, and a row for each test. The stall is the longest of any event."""
-    rows = [["run", "verdict", "began, UTC", "version", "per s", "p50 ms", "p99 ms", "failed", "stall ms"]]
-    for number, entry in enumerate(history.entries, 1):
-        failed = _failed(entry)
-        rows.append(
-            [
-                f"{number} {entry.name}",
-                entry.status,
-                _began(entry) or wording.NOTHING,
-                _version(entry) or wording.NOTHING,
-                _cell(entry, _rate_per_s(entry), Affects.THROUGHPUT),
-                _cell(entry, _p50_ms(entry), Affects.LATENCY),
-                _cell(entry, _p99_ms(entry), Affects.LATENCY),
-                wording.NOTHING if failed is None else f"{failed:,}",
-                _cell(entry, max(_stalls_ms(entry).values(), default=None), Affects.EVENTS),
-            ]
-        )
-    has_events = any(map(_stalls_ms, history.entries))
-    return rows if has_events else [row[:-1] for row in rows]
-
-
-def _cell(entry: Entry, value: float | None, kind: Affects) -> str:
+def _number(entry: Entry, value: float | None, kind: Affects) -> str:
     if value is None or entry.result is None:
         return wording.NOTHING
     return ("never" if math.isinf(value) else wording.number(value)) + record.mark(kind, [entry.result])
 
 
-def reasons(history: History) -> Iterator[str]:
-    """Yield the reason for each test's verdict, and the legend of the table."""
-    for number, entry in enumerate(history.entries, 1):
-        if entry.reason:
-            yield f"run {number}, {entry.status}: {entry.reason}"
-    dates = [date for date in map(_began, history.entries) if date]
+def load(history: History) -> str:
+    """Describe the load of the last test, which is that of all tests but those with other settings."""
+    return comparison.load_of(history.last.run) if history.last.run else ""
+
+
+class Conclusion(NamedTuple):
+    """The verdict on the last test: a word or two, the answer that follows them, and sentences with more detail."""
+
+    word: str
+    answer: str
+    remarks: list[str]
+
+
+def conclusion(history: History) -> Conclusion:
+    last = history.last
+    if last.status is Status.DISTURBED and last.comparison and last.reason in history.undecided:
+        return Conclusion("CANNOT TELL", f"slower, but disturbed: {last.reason}", [])
+    if history.exit_code is CompareExit.UNDECIDED:
+        return Conclusion("CANNOT TELL", history.undecided.rstrip("."), [])
+    if last.status is Status.ACCEPTED:
+        return Conclusion("ACCEPTED", f"{last.name} is the new level for the tests that follow", [])
+    if history.since is None:
+        return Conclusion("NO REGRESSION", f"{last.name} has no result that regressed", [])
+    worst = last.regressions[0]
+    what = last.reason.rstrip(".") if worst.kind is RowKind.GUARANTEES else titles.change(worst)
+    advice = f"To accept this level, create an empty file named {ACCEPTED} in the directory of {last.name}."
+    remarks = [advice] if last.result and last.result.held else []
+    return Conclusion("REGRESSION", f"{what}, since {history.since.name}{titles.others(last.regressions)}", remarks)
+
+
+def baseline(history: History) -> str:
+    """Say which runs the columns A and B of the last test's comparison stand for."""
+    runs = _runs([place + 1 for place in history.baseline])
+    return f"A is {'the median of ' if history.baseline[1:] else ''}{runs}, and B is {history.last.name}."
+
+
+def notes(history: History, answer: str) -> Iterator[str]:
+    """Yield the reasons for the tests' verdicts, and the notes on the last test's comparison. Each is said once.
+
+    ``answer`` is the part of the conclusion that the reader sees anyway.
+    """
+    yield from _reasons(history, answer)
+    dates = [date for date in map(quantities.began, history.entries) if date]
     if dates != sorted(dates):
         yield "The runs were judged in the order given, which is not that of their dates."
-    if any(cell.endswith(record.MARK) for row in cells(history) for cell in row):
+    found = history.last.comparison
+    for warning in found.warnings if found else ():
+        if not (history.last.reason and history.last.reason.rstrip(".") in warning):
+            yield warning
+    is_marked = any(cell.text.endswith(record.MARK) for cells in columns(history).values() for cell in cells)
+    if is_marked or (found and any(row.warned for row in found.rows)):
         yield record.MARK_LEGEND
 
 
-def conclusion(history: History) -> tuple[str, list[str]]:
-    """Return the verdict on the last test in a word or two, and the sentences that explain it."""
-    last = history.last
-    numbers = ", ".join(str(place + 1) for place in history.baseline)
-    baseline = [f"Its baseline has {counted(len(history.baseline), 'test')}: {numbers}."] if numbers else []
-    if history.exit_code is CompareExit.UNDECIDED:
-        return "CANNOT TELL", [f"{last.name}: {history.undecided.rstrip('.')}.", *baseline]
-    if last.status is Status.ACCEPTED:
-        return "ACCEPTED", [f"{last.name} is the new level for the tests that follow."]
-    if history.exit_code is CompareExit.FINE:
-        return "NO REGRESSION", [f"{last.name} has no result that regressed.", *baseline]
-    lines = [f"{last.name}: {last.reason.rstrip('.')}.", *baseline]
-    if last.result and last.result.held:
-        lines.append(f"To accept this level, create an empty file named {ACCEPTED} in the directory of {last.name}.")
-    return "REGRESSION", lines
+def _reasons(history: History, answer: str) -> Iterator[str]:
+    """Yield the reasons that the answer does not give. Disturbances that differ only in their numbers are merged."""
+    since = history.since
+    is_lasting = False
+    groups: dict[object, dict[int, Entry]] = {}
+    for number, entry in enumerate(history.entries, 1):
+        is_lasting = is_lasting or entry is since
+        if not entry.reason or (is_lasting and entry.status is Status.REGRESSION):
+            continue
+        if entry is not history.last or entry.reason.rstrip(".") not in answer:
+            kind = merging.words_of(entry.reason) if entry.status is Status.DISTURBED else entry.reason
+            groups.setdefault((entry.status, kind), {})[number] = entry
+    for group in groups.values():
+        entries = [*group.values()]
+        yield f"{_runs([*group])}, {entries[0].status}: {merging.merged([entry.reason for entry in entries])}"
+
+
+def _runs(numbers: Sequence[int]) -> str:
+    """Name runs by their numbers, as in ``run 3`` or ``runs 1–4, 6``."""
+    firsts = [number for number in numbers if number - 1 not in numbers]
+    lasts = [number for number in numbers if number + 1 not in numbers]
+    spans = (str(first) if first == last else f"{first}–{last}" for first, last in zip(firsts, lasts, strict=True))
+    return f"{'runs' if numbers[1:] else 'run'} {', '.join(spans)}"
 
 
 def text(history: History) -> str:
-    """Format the history for a terminal: the tests, the last one beside its baseline, and the verdict."""
-    lines = [*table(cells(history), 2), *(clean(f"note: {reason}") for reason in reasons(history)), ""]
-    if history.last.comparison:
-        lines.append(formatting.text(history.last.comparison))
-    verdict, sentences = conclusion(history)
-    return "\n".join([*lines, clean(f"{verdict}: {' '.join(sentences)}")])
+    """Format the history for a terminal: the tests, the last one beside its baseline, the notes, and the verdict.
+
+    The verdict is one line, and the last, because workflows quote it with ``tail -n 1``. If it has to be shortened,
+    a note has all of it.
+    """
+    word, answer, remarks = conclusion(history)
+    last_line = formatting.shortened(f"{word}: {answer}")
+    details = [*notes(history, answer)]
+    if last_line != clean(f"{word}: {answer}"):
+        details.append(answer)
+    lines = [*formatting.wrapped([f"load: {load(history)}"] if load(history) else []), *_table(history), ""]
+    if found := history.last.comparison:
+        lines += [*formatting.wrapped([baseline(history)]), *formatting.fitted_table(formatting.cells(found)), ""]
+    lines += formatting.wrapped([*(f"note: {note}" for note in details), *remarks])
+    return "\n".join([*lines, last_line])
+
+
+def _table(history: History) -> list[str]:
+    shown = {head: [head, *(cell.text for cell in cells)] for head, cells in columns(history).items()}
+    for head in DISPENSABLE:
+        if formatting.width_of([*zip(*shown.values(), strict=True)]) > formatting.WIDTH:
+            shown.pop(head, None)
+    return formatting.fitted_table([*zip(*shown.values(), strict=True)], 3 if CAUSE in shown else 2)
 
 
 def records(history: History) -> Iterator[dict[str, Any]]:
     """Yield each test as ``-o json`` has it. What is unknown is None, and an endless stall is "never"."""
     for place, entry in enumerate(history.entries):
+        stalls_ms = quantities.stalls_ms(entry)
         yield {
             "name": entry.name,
             "began": entry.run.manifest.get("began") if entry.run else None,
-            "version": _version(entry) or None,
+            "version": quantities.version(entry) or None,
             "verdict": entry.status.lower(),
             "reason": entry.reason,
             "is_baseline": place in history.baseline,
-            "rate_per_s": _rate_per_s(entry),
-            "p50_ms": _p50_ms(entry),
-            "p99_ms": _p99_ms(entry),
-            "failed": _failed(entry),
-            "stalls_ms": {event: "never" if math.isinf(ms) else ms for event, ms in _stalls_ms(entry).items()},
+            "rate_per_s": quantities.rate_per_s(entry),
+            "p50_ms": quantities.p50_ms(entry),
+            "p99_ms": quantities.p99_ms(entry),
+            "failed": quantities.failed(entry),
+            "stalls_ms": {event: "never" if math.isinf(ms) else ms for event, ms in stalls_ms.items()},
+            "cause": quantities.cause(entry) or None,
+            "cpu_model": (entry.run.cpu_model or None) if entry.run else None,
         }
-
-
-def charts(history: History) -> Iterator[Curves]:
-    """Yield the charts over the tests that have the settings of the last one."""
-    left_out = (Status.OTHER_SETTINGS, Status.NO_RESULT)
-    tests = {number: entry for number, entry in enumerate(history.entries, 1) if entry.status not in left_out}
-    yield _chart("throughput", "Throughput", "successes per second", tests, {"all requests": _rate_per_s})
-    yield _chart("latency", "Latency", "ms", tests, {"p99": _p99_ms, "p50": _p50_ms})
-    yield _chart("failures", "Failures", "% of the requests", tests, {"all requests": _failed_per_cent})
-    events = [*dict.fromkeys(event for entry in tests.values() for event in _stalls_ms(entry))]
-    for first in range(0, len(events), len(LINE_STYLES)):
-        stalls = {event: _stall_of(event) for event in events[first : first + len(LINE_STYLES)]}
-        yield _chart(f"stalls-{first + 1}", "Stall of each event", "ms", tests, stalls)
-
-
-def _stall_of(event: str) -> Quantity:
-    return lambda entry: _stalls_ms(entry).get(event)
-
-
-def _chart(stem: str, title: str, unit: str, tests: dict[int, Entry], quantities: dict[str, Quantity]) -> Curves:
-    lines = []
-    regressed = []
-    endless = set()
-    for (label, quantity), style in zip(quantities.items(), LINE_STYLES, strict=False):
-        values = {number: value for number, entry in tests.items() if (value := quantity(entry)) is not None}
-        endless |= {number for number, value in values.items() if math.isinf(value)}
-        points = [
-            Point(number, spread([value]), is_doubtful=_is_hollow(tests[number].status))
-            for number, value in values.items()
-            if math.isfinite(value)
-        ]
-        lines.append(Line(label, tuple(points), style=wording.Style(label, style.light, style.dark, style.marker)))
-        regressed += [Point(point.x, point.y) for point in points if tests[int(point.x)].status is Status.REGRESSION]
-    if regressed:
-        lines.append(Line("regression", tuple(regressed), style=REGRESSION_STYLE, is_joined=False))
-    finding = f"An endless stall is not drawn: run {', '.join(map(str, sorted(endless)))}" if endless else HOLLOW
-    ticks = tuple((number, _tick(number, tests[number])) for number in _labelled([*tests]))
-    return Curves(stem, title, finding, "run, date and version", unit, ticks, tuple(lines), log_x=False)
-
-
-def _is_hollow(status: Status) -> bool:
-    """A regression does not count either, but it has a marker of its own."""
-    return not status.counts and status is not Status.REGRESSION
-
-
-def _labelled(numbers: Sequence[int]) -> Sequence[int]:
-    """Return the tests that get a label: the last one, and as many before it as have room."""
-    step = math.ceil((numbers[-1] - numbers[0] + 1) / TICKS_MAX)
-    return [number for number in numbers if (numbers[-1] - number) % step == 0]
-
-
-def _tick(number: int, entry: Entry) -> str:
-    month_and_day = _began(entry).partition(" ")[0].partition("-")[2]
-    version = _version(entry).partition(" (")[0]
-    return f"{number}: {month_and_day}\n{version}"

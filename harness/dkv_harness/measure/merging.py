@@ -22,7 +22,7 @@ _QUANTITY = re.compile(
 class _Warning(NamedTuple):
     row: str
     run: str
-    quantities: Sequence[str]
+    text: str
 
 
 def warnings(rows: Sequence[Row]) -> list[str]:
@@ -31,9 +31,8 @@ def warnings(rows: Sequence[Row]) -> list[str]:
     for row in rows:
         for name, result in row.runs.items():
             for warning in result.warnings:
-                parts = _QUANTITY.split(warning.text)
-                by_words.setdefault(tuple(parts[::2]), []).append(_Warning(row.variant.title, name, parts[1::2]))
-    return [f"{_runs(rows, those)}: {_text(words, those)}" for words, those in by_words.items()]
+                by_words.setdefault(words_of(warning.text), []).append(_Warning(row.variant.title, name, warning.text))
+    return [f"{_runs(rows, those)}: {merged([warning.text for warning in those])}" for those in by_words.values()]
 
 
 def _runs(rows: Sequence[Row], those: Sequence[_Warning]) -> str:
@@ -45,10 +44,16 @@ def _runs(rows: Sequence[Row], those: Sequence[_Warning]) -> str:
     return "; ".join(", ".join([title, *runs]) for title, runs in names.items())
 
 
-def _text(words: Sequence[str], those: Sequence[_Warning]) -> str:
-    text = words[0]
-    for place, following in enumerate(words[1:]):
-        ordered = sorted((warning.quantities[place] for warning in those), key=_size)
+def words_of(text: str) -> tuple[str, ...]:
+    """Return the parts of a text around its numbers. Texts with the same parts can be merged."""
+    return tuple(_QUANTITY.split(text)[::2])
+
+
+def merged(texts: Sequence[str]) -> str:
+    """Return one text with ranges, for texts that differ only in their numbers."""
+    text, *words = words_of(texts[0])
+    for quantities, following in zip(zip(*map(_QUANTITY.findall, texts), strict=True), words, strict=True):
+        ordered = sorted(quantities, key=_size)
         text += " to ".join(dict.fromkeys([ordered[0], ordered[-1]])) + following
     return text
 

@@ -73,6 +73,8 @@ class Curves:
     log_x: bool = True
     log_y: bool = False
     requirements: tuple[Requirement, ...] = ()
+    height_in: float = 3.3
+    """The height of the axes, if the chart stands alone."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -240,7 +242,7 @@ def _page(
 
 
 def _curves(chart: Curves) -> Figure:
-    figure, axes = _page(chart, 3.3, 0.85, _head_in(_labels([chart])), _foot_in([chart]))
+    figure, axes = _page(chart, chart.height_in, 0.85, _head_in(_labels([chart])), _foot_in([chart]))
     axes.set_ylabel(_lines(axes, chart))
     _legend(figure, [axes])
     return figure

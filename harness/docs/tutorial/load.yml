@@ -86,10 +86,23 @@ jobs:
           # The oldest run that stays must have passed too, because it becomes the first baseline.
           old='.runs[:-29] | .[:map(.verdict == "no regression") | rindex(true) // 0] | "history/" + .[].name'
           case "$code" in
-            0) dkv-harness compare history/* --out trend.html -o json | jq -r "$old" | xargs -r rm -r ;;
+            0) dkv-harness compare history/* --out trend.html -o json | jq -r "$old" > old-runs.txt ;;
             2) echo "::warning title=Load test::$(tail -n 1 verdict.txt)" ;;
             *) exit "$code" ;;
           esac
+      # The trend links to the runs' reports, so the artifact has both, and is made before any run is deleted.
+      - name: Publish the trend
+        if: ${{ !cancelled() && steps.test.outcome != 'skipped' }}
+        uses: actions/upload-artifact@v7
+        with:
+          name: load
+          retention-days: 14
+          path: |
+            trend.html
+            history
+      - name: Delete the old runs
+        if: ${{ !cancelled() && steps.test.outcome != 'skipped' }}
+        run: if [ -f old-runs.txt ]; then xargs -r rm -r < old-runs.txt; fi
       - name: Keep the runs
         if: ${{ !cancelled() && steps.test.outcome != 'skipped' }}
         uses: actions/cache/save@v5
@@ -105,11 +118,3 @@ jobs:
           key: load-${{ github.run_id }}-${{ github.run_attempt }}
           lookup-only: true
           fail-on-cache-miss: true
-      - if: ${{ !cancelled() }}
-        uses: actions/upload-artifact@v7
-        with:
-          name: load
-          retention-days: 14
-          path: |
-            trend.html
-            history

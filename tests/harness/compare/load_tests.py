@@ -1,20 +1,26 @@
-"""Synthetic load tests, as ``compare`` reads them from their directories."""
+"""Synthetic load tests, as ``compare`` reads them from their directories, and ways to judge them."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from random import Random
 from typing import Any
 
+from click.testing import CliRunner
+from dkv_harness.cli.main import verbs
+from dkv_harness.compare import history
+from dkv_harness.compare.history import Kept
 from dkv_harness.results import recording, statistics
 from dkv_harness.results.causes import Profile
+from dkv_harness.results.changes import DEFAULTS
 from dkv_harness.results.event_costs import costs, with_outside
 from dkv_harness.results.event_result import EventWindow
 from dkv_harness.results.kept_events import kept_rows
-from dkv_harness.results.measurements import EventList
-from dkv_harness.results.record import Caveat, Requests, Result
+from dkv_harness.results.measurements import HIGHEST_RATE, EventList, Figure
+from dkv_harness.results.record import Caveat, Limit, Requests, Result
 from dkv_harness.results.recording import Recording, RunFiles
 from dkv_harness.results.request_log import Request
 
@@ -83,3 +89,27 @@ def keep(path: Path, run: Recording) -> str:
 
 def kept(folder, *latencies_ms):
     return [keep(folder / f"night-{number:02}", load_test(ms)) for number, ms in enumerate(latencies_ms, 1)]
+
+
+def with_names(latencies_ms, **fields):
+    """Return a test of 10 ms with these request names, each with its latency."""
+    stretches_us = {name: [{round(1e3 * ms): 100}] * STRETCHES for name, ms in latencies_ms.items()}
+    names = {
+        name: Requests(succeeded=100 * STRETCHES, answers_us={round(1e3 * ms): 100 * STRETCHES})
+        for name, ms in latencies_ms.items()
+    }
+    return load_test(names=names, stretches_us=stretches_us, **fields)
+
+
+def judged(*runs, accepted=None, thresholds=DEFAULTS):
+    tests = [Kept(f"night-{number}", run, number == accepted) for number, run in enumerate(runs, 1)]
+    return history.judge(tests, thresholds)
+
+
+def search(rate_per_s):
+    run = load_test(limit=Limit(rate_per_s, "p99<100ms", "the cluster"))
+    return replace(run, figures=(Figure(system="dkv", name=HIGHEST_RATE, round=1, value=rate_per_s, unit="/s"),))
+
+
+def compare(*words):
+    return CliRunner().invoke(verbs, ["compare", *map(str, words)])

@@ -6,32 +6,30 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from click.testing import CliRunner
-from dkv_harness.cli.main import verbs
-from dkv_harness.compare import history, pooling, trend
-from dkv_harness.compare.history import Kept, Status
+from dkv_harness.compare import charts, pooling, trend
+from dkv_harness.compare.history import Status
 from dkv_harness.results import statistics
-from dkv_harness.results.changes import DEFAULTS, Thresholds
+from dkv_harness.results.changes import Thresholds
 from dkv_harness.results.kept_events import EventRow
-from dkv_harness.results.measurements import HIGHEST_RATE, Figure
-from dkv_harness.results.record import Limit
 
-from tests.harness.compare.load_tests import BROKEN, BUSY_GENERATOR, BUSY_MACHINE, FAILED, keep, kept, kill, load_test
+from tests.harness.compare.load_tests import (
+    BROKEN,
+    BUSY_GENERATOR,
+    BUSY_MACHINE,
+    FAILED,
+    compare,
+    judged,
+    keep,
+    kept,
+    kill,
+    load_test,
+    search,
+)
 
 
 @pytest.fixture(autouse=True)
 def _fast(monkeypatch):
     monkeypatch.setattr(statistics, "RESAMPLES", 400)
-
-
-def judged(*runs, accepted=None, thresholds=DEFAULTS):
-    tests = [Kept(f"night-{number}", run, number == accepted) for number, run in enumerate(runs, 1)]
-    return history.judge(tests, thresholds)
-
-
-def search(rate_per_s):
-    run = load_test(limit=Limit(rate_per_s, "p99<100ms", "the cluster"))
-    return replace(run, figures=(Figure(system="dkv", name=HIGHEST_RATE, round=1, value=rate_per_s, unit="/s"),))
 
 
 @pytest.mark.parametrize(
@@ -153,7 +151,11 @@ def test_a_run_stays_in_the_baseline_if_its_older_version_did_not_record_a_setti
     [
         ([load_test(), load_test(), load_test(30, **BUSY_MACHINE)], 2, "other programs took 70%"),
         ([load_test(), load_test(), load_test(**BUSY_MACHINE)], 0, ""),
-        ([load_test(), load_test(), load_test(30, failed=50, **BUSY_MACHINE)], 1, "% failed"),
+        (
+            [load_test(), load_test(), load_test(30, failed=50, **BUSY_MACHINE)],
+            1,
+            "failures of all requests: 0% → 9.1%",
+        ),
         ([load_test(**BUSY_GENERATOR)] * 3, 2, "no baseline, and was disturbed: the load generator"),
         ([load_test(), load_test(), load_test(**FAILED)], 2, "failed: requirement MISSED"),
         ([load_test(), load_test(), load_test(users=64)], 2, "first baseline"),
@@ -174,18 +176,14 @@ def test_a_downsampled_baseline_keeps_samples_from_throughout_the_test_duration(
 
 def test_the_trend_charts_mark_regressions_and_omit_runs_with_different_settings():
     found = judged(load_test(stall_s=0.1), load_test(users=1), load_test(stall_s=0.1), load_test(30, stall_s=1))
-    throughput, latency, failures, stalls = trend.charts(found)
+    latency, throughput, failures, stalls = charts.of_history(found)
     assert [label for _, label in throughput.ticks] == [f"{number}: 01-05\n0.17.0" for number in (1, 3, 4)]
     p99, _, regressions = latency.lines
     assert [(point.x, point.y.median) for point in p99.points] == [(1, 10), (3, 10), (4, 30)]
     assert {point.x for point in regressions.points} == {4}
     assert [point.y.median for point in failures.lines[0].points] == [0, 0, 0]
-    assert stalls.lines[0].system == "1 kill leader"
+    assert stalls.lines[0].system == "event 1, kill leader"
     assert [point.y.median for point in stalls.lines[0].points] == pytest.approx([100, 100, 1000])
-
-
-def compare(*words):
-    return CliRunner().invoke(verbs, ["compare", *map(str, words)])
 
 
 def test_the_compare_command_prints_a_row_for_each_run_and_marks_an_accepted_run(tmp_path):
@@ -197,7 +195,7 @@ def test_the_compare_command_prints_a_row_for_each_run_and_marks_an_accepted_run
     Path(nights[2], "accepted").touch()
     done = compare(*nights)
     assert done.exit_code == 0
-    assert done.stdout.splitlines()[3].split()[:6] == ["3", "night-03", "accepted", "2027-01-05", "02:43", "0.17.0"]
+    assert done.stdout.splitlines()[4].split()[:3] == ["3", "night-03", "accepted"]
 
 
 @pytest.mark.slow

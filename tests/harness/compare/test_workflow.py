@@ -17,6 +17,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.skipif(shutil.which("jq") is None, r
 WORKFLOW = yaml.safe_load((ROOT / "harness/docs/tutorial/load.yml").read_text())
 STEPS = {step["name"]: step for step in WORKFLOW["jobs"]["load"]["steps"] if "name" in step}
 JUDGE = "Judge it against the earlier runs"
+DELETE = "Delete the old runs"
 CHECK = "Check that no history was lost"
 
 
@@ -49,6 +50,8 @@ def test_the_ci_workflow_deletes_old_runs_only_after_a_passing_comparison(tmp_pa
     keep(tmp_path / "history/tonight", last)
     done = run_step(tmp_path, JUDGE)
     assert (done.returncode, "::warning" in done.stdout) == (code, warns), done.stderr
+    assert (tmp_path / "history/night-01").exists(), "the artifact must have every run that the trend links to"
+    assert run_step(tmp_path, DELETE).returncode == 0
     assert min(path.name for path in (tmp_path / "history").glob("[!.]*")) == oldest
     assert "tonight" in (tmp_path / "summary.md").read_text()
     assert (tmp_path / "trend.html").exists()
@@ -78,6 +81,12 @@ def test_nothing_is_tested_or_saved_after_a_lost_history():
     assert "if" not in STEPS["Load test"]
     assert all("steps.test.outcome != 'skipped'" in STEPS[name]["if"] for name in names[names.index(JUDGE) :])
     assert WORKFLOW["permissions"]["actions"] == "read"
+
+
+def test_the_artifact_has_the_trend_beside_the_runs_before_any_is_deleted():
+    names = [*STEPS]
+    assert names.index(JUDGE) < names.index("Publish the trend") < names.index(DELETE) < names.index("Keep the runs")
+    assert STEPS["Publish the trend"]["with"]["path"].split() == ["trend.html", "history"]
 
 
 def test_the_nightly_test_begins_with_a_pause_whose_stall_is_limited(tmp_path):

@@ -55,7 +55,7 @@ def test_two_saved_load_tests_can_be_compared(tmp_path: Path) -> None:
     ]
     assert (found.rows[1].a, found.rows[1].b) == pytest.approx((2, 4), rel=0.01)
     told = " ".join(found.warnings)
-    assert all(words in told for words in ("zipf 0.99 → 0.5", "In A 1 request failed", "stretches of one test"))
+    assert all(words in told for words in ("zipf 0.99 → 0.5", "In A and B 1 request failed"))
 
     page = (tmp_path / "a" / results.PAGE).read_text()
     assert "<script>" not in page

@@ -189,4 +189,4 @@ def test_every_view_shows_both_the_requested_and_the_observed_load(tmp_path, mon
     compared = comparison.compare(run, run, Random(0))
     assert (compared.exit_code, verdict.exit_code, len(verdict.warnings)) == (0, 0, 3)
     for warning in verdict.warnings:
-        assert f"WARNING in A: {warning}" in compared.warnings
+        assert f"WARNING in A and B: {warning}" in compared.warnings

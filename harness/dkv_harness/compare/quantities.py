@@ -1,0 +1,56 @@
+"""Reads from a test of a history what the trend shows of it. What is unknown is None or "". Pure."""
+
+from __future__ import annotations
+
+from dkv_harness.bench.events.tables import tables_of
+from dkv_harness.compare.history import Entry
+from dkv_harness.results import whole_runs
+
+
+def rate_per_s(entry: Entry) -> float | None:
+    if entry.result is None:
+        return None
+    return entry.result.limit.rate_per_s if entry.result.limit else entry.result.all.rate_per_s
+
+
+def p50_ms(entry: Entry) -> float | None:
+    return entry.result.all.percentile_ms(50) if entry.result else None
+
+
+def p99_ms(entry: Entry) -> float | None:
+    return entry.result.all.percentile_ms(99) if entry.result else None
+
+
+def failed(entry: Entry) -> int | None:
+    return entry.result.all.failed if entry.result else None
+
+
+def failed_per_cent(entry: Entry) -> float | None:
+    return 100 * whole_runs.recorded_failures([entry.result.all]).share if entry.result else None
+
+
+def stalls_ms(entry: Entry) -> dict[str, float]:
+    """Return the stall of each listed event by its number and command. An endless one is infinite."""
+    found_ms = {}
+    for events in tables_of(entry.run.events if entry.run else ()):
+        for number, command in enumerate(events.listed.commands, 1):
+            if (stall_ms := events.median(number, events.systems[0], "stall_ms")) is not None:
+                found_ms[f"{number} {command}"] = stall_ms
+    return found_ms
+
+
+def began(entry: Entry) -> str:
+    """Return the UTC date and time of the test, to the minute."""
+    text = str(entry.run.manifest.get("began", "")) if entry.run else ""
+    return text[: len("2000-01-01T00:00")].replace("T", " ")
+
+
+def version(entry: Entry) -> str:
+    """Return the version of the nodes, such as ``0.17.0 (compiled)``."""
+    text = entry.run.manifest.get("versions", {}).get("dkv", "") if entry.run else ""
+    return str(text).removeprefix("dkv ")
+
+
+def cause(entry: Entry) -> str:
+    """Return the diagnosed cause of the test's latency, such as ``disk``."""
+    return entry.result.diagnosis.cause.value if entry.result else ""
