@@ -94,3 +94,18 @@ async def test_the_site_search_works_without_a_web_server(site: Site) -> None:
         found = "document.querySelector('#search-results a[href*=http-api]')"
         await page.visit(f"{(site.folder / 'search.html').as_uri()}?q=fencing", found)
         assert page.complaints == []
+
+
+@pytest.mark.skipif(program() is None, reason="no Chromium is installed")
+@pytest.mark.asyncio
+async def test_no_text_overlaps_in_a_table_of_the_site(site: Site) -> None:
+    found = {}
+    async with browser(program() or "") as page:
+        await page.open(1024, 768)
+        for path in sorted(site.folder.rglob("*.html")):
+            if "<table" in path.read_text() and "_downloads" not in path.parts:
+                url = path.as_uri()
+                await page.visit(url, f"location.href === '{url}' && document.readyState === 'complete'")
+                found[url] = await page.overlaps()
+    assert found
+    assert {url: texts for url, texts in found.items() if texts} == {}

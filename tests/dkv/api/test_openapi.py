@@ -201,6 +201,7 @@ async def test_the_docs_page_can_send_a_request_from_a_browser(start_edge: Any, 
         shown = await page.evaluate("document.querySelector('#putKey .inside > pre').textContent")
         assert json.loads(shown)["val"] == "hello"
         assert edge.store.machine.get("it's/a") is not None
+        assert await page.overlaps() == []
         assert page.complaints == []
 
 

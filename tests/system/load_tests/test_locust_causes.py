@@ -52,10 +52,12 @@ def test_locusts_statistics_are_visible_without_scrolling_after_a_test(run_dir, 
             await page.open(1280, 800)
             await page.visit(f"http://127.0.0.1:{port}/", "document.querySelector('[role=tablist]')")
             await page.until("document.querySelector('.cause')", PATIENCE_S)
-            return [
+            found = [
                 await page.evaluate(f"document.querySelector('{each}').getBoundingClientRect().top")
                 for each in selectors
             ]
+            assert await page.overlaps() == []
+            return found
 
     words = ("-f", str(USERS_FILE), "--web-host", "127.0.0.1", "--web-port", str(port), "--autostart", "-t", "3s")
     with started(tmp_path, *LOCUST, *words, *LOAD, DKV_RUN_DIR=run_dir):
