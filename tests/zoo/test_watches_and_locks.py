@@ -24,12 +24,12 @@ from dkv.kv import locks
 from dkv.kv.history import Place
 from dkv.watch.contact import CUT_OFF_BEATS
 from tests.dkv.api.watching import Watched
-from tests.dkv.client import lock_cluster, test_core, test_ephemeral, test_following
+from tests.dkv.client import ephemeral_key, lock_cluster, mirrored_store, operations
 from tests.dkv.client.conftest import Answer, ScriptedNode
 from tests.dkv.client.streaming import PATIENCE_S, ManualNodes, driver, event
 from tests.dkv.conftest import Inside
 from tests.dkv.membership_stage import N2
-from tests.dkv.watch import test_watchers
+from tests.dkv.watch import watched_node
 from tests.dkv.watch.fake_connection import Connection
 from tests.zoo import effects
 from tests.zoo.mutants import SCORED, SETS
@@ -138,7 +138,7 @@ def renewal_counts_from_answer():
 
 
 def reload_keeps_deleted_keys():
-    world = test_following.World(a="1", b="1")
+    world = mirrored_store.World(a="1", b="1")
     world.run(4)
     world.write(("delete", "a", None))
     world.errors = [Compacted("")]
@@ -147,7 +147,7 @@ def reload_keeps_deleted_keys():
 
 
 def ephemeral_key_stays_gone():
-    key = test_ephemeral.Key(random.Random(1))
+    key = ephemeral_key.Key(random.Random(1))
     registration = Registration("k", "v", 10.0)
     drive(registration.registering(5.0), key.run)
     key.owner = None
@@ -156,13 +156,13 @@ def ephemeral_key_stays_gone():
 
 
 def refused_retry_ends_doubt():
-    write = test_core.operation(test_core.SAFE, retry=Retry(max_attempts=2))
-    steps = test_core.play(write, test_core.LOST, test_core.refusal("NO_LEADER"))
+    write = operations.operation(operations.SAFE, retry=Retry(max_attempts=2))
+    steps = operations.play(write, operations.LOST, operations.refusal("NO_LEADER"))
     return isinstance(steps[-1].error, UnknownOutcome)
 
 
 def last_id_skips_unsent_changes():
-    world = test_watchers.World(seed=1)
+    world = watched_node.World(seed=1)
     connection = Connection("", Place(world.index))
     world.begin(connection)
     world.write()
@@ -170,7 +170,7 @@ def last_id_skips_unsent_changes():
     world.watchers.send_away(ShuttingDown("Stopping."))
     world.watchers.step()
     assert connection.has_ended
-    resumed, _ = world.node.history.read(test_watchers.place_of(connection.last), "", world.index, 1000)
+    resumed, _ = world.node.history.read(watched_node.place_of(connection.last), "", world.index, 1000)
     return len(connection.events) + len(resumed) == len(world.all)
 
 
