@@ -42,7 +42,8 @@ CLIENT_PROMISES = {Promise.CLIENT_CALLS, Promise.CLIENT_LOCKS, Promise.CUT_OFF_H
 
 def phases(*calls, kind=AsyncClient, history_changes=None):
     async def steps(script):
-        async with Service.running(Stage(kind, lambda: False, history_changes, Counter()), script) as service:
+        stage = Stage(kind, lambda: False, lambda: False, history_changes, Counter())
+        async with Service.running(stage, script) as service:
             for call in calls:
                 await call(service)
 

@@ -145,7 +145,10 @@ def _services(experiment: Experiment, *, is_flooded: bool) -> Services:
         spans = _spans(plan.faults, experiment.faults)
         return has_unplanned_faults or any(start_s <= now_s < end_s for start_s, end_s in spans)
 
-    kept = plan.settings.get(HISTORY_CHANGES, plan.mix.get(HISTORY_CHANGES))
+    def has_had_faults() -> bool:
+        return has_unplanned_faults or any(fault.start_s <= experiment.clock() for fault in plan.faults)
+
+    kept = target.settings.get(HISTORY_CHANGES)
     return Services(
         target.shards,
         plan,
@@ -153,6 +156,7 @@ def _services(experiment: Experiment, *, is_flooded: bool) -> Services:
         is_sharded=is_sharded(target, plan),
         clocks_right_until_s=_first_wrong_clock_s(plan),
         has_faults=has_faults,
+        has_had_faults=has_had_faults,
         history_changes=None if kept is None else int(kept),
     )
 

@@ -9,7 +9,7 @@ import difflib
 import shlex
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import nullcontext
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, cast
@@ -107,6 +107,8 @@ class Target:
 
     During a slow start, the callback is called periodically with a text that says what is being waited for.
     """
+    settings: Mapping[str, int | str] = field(default_factory=dict)
+    """The settings that the run gives its nodes."""
     promise: str = Promise.LINEARIZABLE
     """The consistency level that the history is checked against."""
     log_indexes: bool = True
@@ -155,7 +157,7 @@ def set_up(
     except BaseException:
         files.close()
         raise
-    return target, files
+    return replace(target, settings=settings), files
 
 
 def build(

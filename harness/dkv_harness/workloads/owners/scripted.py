@@ -91,6 +91,8 @@ class Scripted(SideClient):
         promises = self.promises
         unchecked = [promise for promise, count in promises.items() if not count]
         sentence = f"{len(promises) - len(unchecked)} of {len(promises)} promises were checked"
+        if inconclusive := self.exercised().inconclusive:
+            sentence += f" (inconclusive: {', '.join(f'{reason} {count}' for reason, count in inconclusive.items())})"
         if unchecked:
             sentence += f", but not: {'; '.join(unchecked)}"
         return Check(name=self.name, validity=Validity.VALID, sentence=sentence, detail=promises)

@@ -99,6 +99,23 @@ async def test_only_three_losses_beside_fast_writes_are_a_violation(tries, repor
 @pytest.mark.parametrize(("error", "end"), [(Unreachable(""), Broken), (Compacted(""), Compacted)])
 async def test_a_watch_may_not_give_up_in_an_outage(error, end):
     client = Mock(next_event=AsyncMock(side_effect=error))
-    followers = Followers(Script(session_with(Mock()), Mock()), client, Mock(), Counter(), may_miss=False)
+    followers = Followers(Script(session_with(Mock()), Mock()), client, Mock(), Counter(), bool, may_miss=False)
     with pytest.raises(end):
         await followers._keep_listening()
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(
+    ("refusal", "has_had_faults", "end"),
+    [(None, False, Broken), (None, True, Compacted), (Compacted(""), False, Compacted)],
+)
+async def test_a_watch_may_not_end_with_compacted_while_all_nodes_have_its_changes(refusal, has_had_faults, end):
+    client = Mock(next_event=AsyncMock(side_effect=[Mock(token="t5"), Compacted("")]))
+    cast = Mock()
+    cast.admin.watch.return_value = Mock(__aenter__=AsyncMock(side_effect=refusal), __aexit__=AsyncMock())
+    script = Script(session_with(Mock()), cast)
+    followers = Followers(script, client, Mock(), Counter(), lambda: has_had_faults, may_miss=False)
+    followers.heard = Mock()
+    with pytest.raises(end):
+        await followers._keep_listening()
+    assert cast.admin.watch.call_args.kwargs == {"token": "t5"}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any
@@ -34,10 +34,18 @@ class Followers:
     """
 
     def __init__(
-        self, script: Script, client: EitherClient, cache: Path, states: Counter[str], *, may_miss: bool
+        self,
+        script: Script,
+        client: EitherClient,
+        cache: Path,
+        states: Counter[str],
+        has_had_faults: Callable[[], bool],
+        *,
+        may_miss: bool,
     ) -> None:
         self._script = script
         self._client = client
+        self._has_had_faults = has_had_faults
         self._may_miss = may_miss
         self.cache = cache
         self.states = states
@@ -105,11 +113,16 @@ class Followers:
 
     async def _keep_listening(self) -> None:
         began_s = self._script.clock()
+        token = None
         try:
             while (event := await self._client.next_event(self.watch)) is not None:
                 self.heard.hear(event.key, event.val)
-        except Compacted:
+                token = event.token
+        except Compacted as error:
             if not self._may_miss:
+                if token is not None and await self._all_keep_changes_after(token):
+                    sentence = "a watch ended with Compacted, although the nodes still have its changes"
+                    raise Broken(ServicePromise.WATCH_CATCHES_UP, sentence) from error
                 raise
             self._script.session.note(self._script.clock(), "the watch", "ends with Compacted")
             self.watch = None
@@ -117,6 +130,14 @@ class Followers:
             if error.retryable and is_outage(error) and self._script.clock() < began_s + PERSISTS_S:
                 raise Broken(ServicePromise.WATCH_CATCHES_UP, f"a watch gave up with {error!r}") from error
             raise
+
+    async def _all_keep_changes_after(self, token: str) -> bool:
+        """Whether a new watch can begin at ``token``. Only after a fault can the nodes differ in that.
+
+        Raises ``Compacted`` if the changes are gone.
+        """
+        async with self._script.cast.admin.watch(self.steps.prefix, token=token):
+            return not self._has_had_faults()
 
     async def _keep_looking(self) -> None:
         seen = None

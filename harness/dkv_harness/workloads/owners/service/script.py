@@ -74,6 +74,8 @@ class Stage:
     kind: type[Client | AsyncClient]
     has_faults: Callable[[], bool]
     """Whether a fault of the nodes may be active."""
+    has_had_faults: Callable[[], bool]
+    """Whether a fault of the nodes may have begun in this run."""
     history_changes: int | None
     """The nodes' setting of that name, or None if their history has its usual length."""
     states: Counter[str]
@@ -108,7 +110,8 @@ class Service:
         self._links = links
         self._node = node
         self._rival = script.rng.choice(script.cast.clients)
-        self._followers = Followers(script, client, cache, stage.states, may_miss=stage.history_changes is not None)
+        may_miss = stage.history_changes is not None
+        self._followers = Followers(script, client, cache, stage.states, stage.has_had_faults, may_miss=may_miss)
         self._key = script.prefix + "registration"
         self._values = 0
         self._locks = 0

@@ -31,10 +31,7 @@ PAUSE_S = 1.0
 
 
 class Services(Scripted):
-    """The workload ``service``. ``has_faults`` says whether a fault of the nodes may be active.
-
-    ``history_changes`` is the nodes' setting of that name, if they have it.
-    """
+    """The workload ``service``. ``Stage`` explains the last three arguments."""
 
     name = SERVICE.check
     prefix = PREFIX
@@ -48,10 +45,12 @@ class Services(Scripted):
         is_sharded: bool,
         clocks_right_until_s: float,
         has_faults: Callable[[], bool],
+        has_had_faults: Callable[[], bool],
         history_changes: int | None,
     ) -> None:
         super().__init__(system, plan, clock, is_sharded=is_sharded, clocks_right_until_s=clocks_right_until_s)
-        self._stages = [Stage(kind, has_faults, history_changes, Counter()) for kind in (Client, AsyncClient)]
+        kinds = (Client, AsyncClient)
+        self._stages = [Stage(kind, has_faults, has_had_faults, history_changes, Counter()) for kind in kinds]
         self._tallies = {stage.kind.__name__: Tally() for stage in self._stages}
 
     @property
