@@ -58,6 +58,8 @@ class Diagnosis(msgspec.Struct, frozen=True):
     """``node`` and ``event`` name the node and the test event in which the slow requests are concentrated, or
     are "".
     """
+    has_longest_stall: bool = False
+    """Whether ``event`` had the longest stall. If not, it is named for having the most slow requests."""
 
 
 class NodeProfile(msgspec.Struct, frozen=True, kw_only=True):

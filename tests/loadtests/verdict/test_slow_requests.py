@@ -138,14 +138,27 @@ SLOW_DISK = {"all": {Quantity.FSYNC: 0.4}}
         ("resume all", {}, "unclear pause leader (n1)"),
         ("start all, by hand", SLOW_DISK, "disk pause leader (n1)"),
         ("up, by hand", SLOW_DISK, "disk pause leader (n1)"),
-        ("add", {}, "unclear pause leader (n1)"),
+        ("add", {}, "unclear add"),
         ("slow-disk all 400ms", SLOW_DISK, "disk slow-disk all 400ms"),
     ],
 )
-def test_the_event_with_the_longest_stall_is_named_unless_a_later_fault_has_a_measured_cause(second, means, expected):
+def test_the_event_with_the_longest_stall_is_named_unless_a_later_fault_has_most_slow_requests(second, means, expected):
     requests = [("kv:set", "n1", 1000, 4), ("kv:set", "n2", 1, 3000, 5), ("kv:set", "n2", 90, 655, 8.1)]
     diagnosis = result_of(requests, means, windows=[*EVENTS[:2], EventWindow(second, 8, 8, 12)]).diagnosis
     assert f"{diagnosis.cause} {diagnosis.event}" == expected
+
+
+@pytest.mark.parametrize(
+    ("second", "line"),
+    [
+        ("slow-disk all 150ms", "slow-disk all 150ms, which had the most slow requests"),
+        ("heal", "pause leader (n1), which had the longest stall"),
+    ],
+)
+def test_the_line_says_why_it_names_the_event(second, line):
+    requests = [("kv:set", "n1", 1000, 4), ("kv:set", "n2", 1, 3000, 5), ("kv:set", "n2", 90, 655, 8.1)]
+    result = result_of(requests, {}, windows=[*EVENTS[:2], EventWindow(second, 8, 8, 12)])
+    assert profile_text.cause(decode_result(encode_result(result))) == f"cause: the event {line}"
 
 
 @pytest.mark.parametrize(("outage_s", "event"), [(3, "pause leader (n1)"), (0.1, "")])

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
+import msgspec
+
 from dkv_harness.load.counters import slow_requests
 from dkv_harness.load.counters.bottleneck import Cores
 from dkv_harness.load.counters.requirement import Term
@@ -83,8 +85,8 @@ class Evidence:
 def diagnosis_of(window: Window, profile: Profile, terms: Sequence[Term], level: str, evidence: Evidence) -> Diagnosis:
     """Diagnose the cause of a measurement window's slow requests. ``level`` is the consistency level of the reads.
 
-    If events are to blame, the diagnosis is about the one with the longest stall. The exception is a fault that has
-    most slow requests and a measured cause, such as a slow disk, which a short failover must not hide.
+    If events are to blame, the diagnosis is about the one in which the slow requests are concentrated, so that a short
+    failover does not hide a slow disk. If that is a repair, or there is none, it is about the longest stall.
     """
     focus = slow_requests.focus_of(window, terms)
     if focus is None:
@@ -102,12 +104,16 @@ def diagnosis_of(window: Window, profile: Profile, terms: Sequence[Term], level:
         return diagnose(profile, located, mean_ms=window.latencies.mean_ms(), rate_per_s=window.rate_per_s)
 
     found = diagnosis_in(concentrated)
-    is_unclear = found.cause is Limiter.UNCLEAR
     if concentrated is None:  # Requests that fail at once are an outage, but are not slow.
-        is_due_to_stall = is_unclear and not focus.measure and _has_unusual_stall(evidence.rows)
+        is_due_to_stall = found.cause is Limiter.UNCLEAR and not focus.measure and _has_unusual_stall(evidence.rows)
     else:
-        is_due_to_stall = is_unclear or events[concentrated].command.replace(",", " ").split()[0] in REPAIRS
-    return diagnosis_in(_longest_stall(evidence.rows[1:])) if is_due_to_stall else found
+        is_due_to_stall = events[concentrated].command.replace(",", " ").split()[0] in REPAIRS
+    if not (is_due_to_stall or found.event):
+        return found
+    longest = _longest_stall(evidence.rows[1:])
+    if is_due_to_stall or longest == concentrated:
+        return msgspec.structs.replace(diagnosis_in(longest), has_longest_stall=True)
+    return found
 
 
 def _longest_stall(rows: Sequence[EventResult]) -> int:

@@ -40,7 +40,8 @@ def cause(result: Result) -> str:
     if diagnosis.cause is not Limiter.UNCLEAR:
         return f"cause: {diagnosis.cause}; {diagnosis.sentence}"
     if diagnosis.event:
-        return f"cause: the event {diagnosis.event}, which had the longest stall"
+        reason = "the longest stall" if diagnosis.has_longest_stall else "the most slow requests"
+        return f"cause: the event {diagnosis.event}, which had {reason}"
     return f"cause: {diagnosis.cause}"
 
 
