@@ -167,6 +167,7 @@ def _undecided(a: Recording, b: Recording, rows: Sequence[ComparedRow], threshol
         return f"possibly a regression, but too noisy to be sure: {'; '.join(doubtful)}. Measure for longer"
     if settings.have_alike_limits(a, b) is False:
         return "the searches for the limit differ, or one did not end"
+    rows = [row for row in rows if not event_rows.is_recounted(row)]
     if event_rows.have_close_recovery_definitions(a, b):
         rows = [row for row in rows if row.column != RECOVERY.key]
     if redefined := {row.unit if row.kind in events else row.what for row in rows if row.verdict is Change.REDEFINED}:

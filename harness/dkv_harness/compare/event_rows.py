@@ -20,6 +20,7 @@ from dkv_harness.results.changes import (
 )
 from dkv_harness.results.event_result import COLUMNS, FAILED, RECOVERY, STALL, WINDOW_END
 from dkv_harness.results.recording import Recording
+from dkv_harness.results.whole_runs import Failures
 
 CLOSE_RECOVERY_DEFINITIONS = {3, 4}
 """The two versions of the definition of recovery time that dkv 0.15 and 0.16 use.
@@ -155,7 +156,32 @@ def _event(system: str, a: Place, b: Place, are_alike: bool) -> Iterator[Compare
                 verdict=verdict,
             )
     in_a, in_b = (table.failures(number, system) for table, number in (a, b))
-    yield from (replace(row, column=FAILED.key) for row in of_failures(RowKind.EVENT, what, system, in_a, in_b))
+    for row in of_failures(RowKind.EVENT, what, system, in_a, in_b):
+        more, fewer = (b, a) if row.verdict is Change.SLOWER else (a, b)
+        is_unjudged = row.verdict is not Change.SAME and _is_due_to_late_failures(system, more, fewer)
+        yield replace(row, column=FAILED.key, verdict=Change.REDEFINED if is_unjudged else row.verdict)
+
+
+def is_recounted(row: ComparedRow) -> bool:
+    """Whether a row of two runs with the same settings is not judged because 0.17 counted late failures elsewhere."""
+    return row.column == FAILED.key and row.verdict is Change.REDEFINED
+
+
+def _is_due_to_late_failures(system: str, more: Place, fewer: Place) -> bool:
+    """Whether one run is of 0.17 or older, and counting in its way may remove the difference in an event's failures.
+
+    A run does not record in which later event a request failed, so all late failures of earlier rows are assumed to be
+    in this one.
+    """
+    if all(cost.failed_later is not None for table, number in (more, fewer) for cost in table.costs(number, system)):
+        return False
+    high, low = (table.failures(number, system) for table, number in (more, fewer))
+    earlier = [cost for number in range(more[1]) for cost in more[0].costs(number, system)]
+    arrived = min(high.failed, sum(row.failed_later or 0 for cost in earlier for row in (cost, *cost.outside.values())))
+    left = sum(cost.failed_later or 0 for cost in fewer[0].costs(fewer[1], system))
+    return not Failures(high.failed - arrived, high.ended - arrived).exceed(
+        Failures(low.failed + left, low.ended + left)
+    )
 
 
 def _is_lengthened(system: str, a: Place, b: Place) -> bool:

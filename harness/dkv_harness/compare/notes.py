@@ -43,6 +43,11 @@ def of_comparison(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> It
             f"Shown but not judged: {'; '.join(lengthened)}. Since dkv 0.17, an event's row lasts as long as its "
             "disturbance. Repeat the older run to judge it."
         )
+    if not settings.mismatch(a, b) and (recounted := [row.what for row in rows if event_rows.is_recounted(row)]):
+        yield (
+            f"Shown but not judged: the failures of {'; '.join(recounted)}. Since dkv 0.18, a request counts for the "
+            "event during which it failed. Repeat the older run to judge them."
+        )
     yield from (note for note in of_runs(a, b) if not note.endswith(tuple(named_faults)))
     speeds = machine_speed.bare_rate(a), machine_speed.bare_rate(b)
     if speeds[0] and speeds[1]:

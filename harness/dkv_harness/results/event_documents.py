@@ -117,7 +117,7 @@ class _Kept(msgspec.Struct):
     definitions: dict[str, int] = {}
     delayed_by_generator: int = 0
     failures: dict[str, int] = {}
-    failed_later: int = 0
+    failed_later: int | None = None
     writes: Document | None = None
     reads: Document | None = None
     floods: tuple[Tally, ...] = ()

@@ -267,8 +267,11 @@ class EventResult:
     requests: int = 0
     failures: Counter[str] = field(default_factory=Counter)
     """The requests that failed in this window, and those that were due in it and failed before the next event."""
-    failed_later: int = 0
-    """How many requests were due in this window, but failed during a later event, whose ``failures`` have them."""
+    failed_later: int | None = 0
+    """How many requests were due in this window, but failed during a later event, whose ``failures`` have them.
+
+    It is None in a run of 0.17 or older, which counts each failure in the window in which its request was due.
+    """
     writes: KindCost | None = None
     reads: KindCost | None = None
     stalls_ms: Mapping[Route, float] = field(default_factory=dict)

@@ -48,7 +48,7 @@ def _summary(rows: Sequence[EventResult]) -> EventResult:
         unrecovered_ms=_unrecovered_ms(rows) if medians["recovery_ms"] == math.inf else None,
         requests=sum(row.requests for row in rows),
         failures=sum((row.failures for row in rows), Counter[str]()),
-        failed_later=sum(row.failed_later for row in rows),
+        failed_later=sum(row.failed_later or 0 for row in rows),
         writes=_kind_summary([row.writes for row in rows if row.writes]),
         reads=_kind_summary([row.reads for row in rows if row.reads]),
         stalls_ms={route: _median_stall_ms(route, rows) for route in routes},

@@ -296,14 +296,15 @@ def of_event(term: Term, cost: EventResult) -> float | None:
     if term.name:
         stalls_ms = (ms for route, ms in cost.stalls_ms.items() if term.name in spellings(*route))
         return in_unit(max(stalls_ms, default=None), term)
-    requests = cost.requests + cost.failed_later
+    later = cost.failed_later or 0
+    requests = cost.requests + later
     if cost.is_unfinished and term.measure == FAILURES:  # Its requests are not counted yet, so it has no share.
-        return None if term.unit else cost.failed + cost.failed_later
+        return None if term.unit else cost.failed + later
     if not requests and term.measure not in EVENT_TIMES:
         return None
     column = EVENT_COLUMNS[term.measure]
     if column is FAILED:  # Either event may have caused a failure that spans two, so the limits of both count it.
-        return (cost.failed + cost.failed_later) * (100 / requests if term.unit else 1)
+        return (cost.failed + later) * (100 / requests if term.unit else 1)
     return in_unit(column.of(cost), term) if column.unit is Unit.MS else column.of(cost)
 
 
