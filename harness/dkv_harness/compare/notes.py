@@ -11,7 +11,7 @@ from dkv_harness.compare.rows import (
     OUR_SYSTEMS,
     ComparedRow,
 )
-from dkv_harness.results import statistics, whole_runs, wording
+from dkv_harness.results import event_table, statistics, whole_runs, wording
 from dkv_harness.results.changes import (
     Change,
 )
@@ -88,6 +88,8 @@ def _of_run(run: Recording) -> Iterator[tuple[str, str]]:
         failures = whole_runs.recorded_failures([result.all for result in run.results])
     if failures.failed:
         yield "In ", f" {counted(failures.failed, 'request')} failed ({failures.share:.2%})."
+    if run.is_load_test and (interrupted := {row.number for row in run.events if row.cost.is_interrupted}):
+        yield "In ", f" {event_table.interruption(sorted(interrupted))}, which counts as ∞."
 
 
 def of_unmatched(a: Recording, b: Recording) -> Iterator[str]:

@@ -51,7 +51,7 @@ def render(history: History, reports: Sequence[str]) -> str:
 
 def _cause(history: History) -> list[str]:
     result = history.last.result
-    if history.since is None or result is None or result.diagnosis.cause is Limiter.UNCLEAR:
+    if history.since is None or result is None or result.diagnosis.label == Limiter.UNCLEAR:
         return []
     return [profile_text.cause(result)]
 

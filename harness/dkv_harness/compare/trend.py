@@ -58,7 +58,7 @@ def _row(number: int, entry: Entry) -> dict[str, Cell]:
     return {
         "run": Cell(f"{number} {entry.name}"),
         "verdict": Cell(entry.status),
-        CAUSE: Cell(quantities.cause(entry) or wording.NOTHING),
+        CAUSE: Cell(entry.result.diagnosis.label if entry.result else wording.NOTHING),
         "per s": cell(_number(entry, quantities.rate_per_s(entry), Affects.THROUGHPUT), of_all_requests(RATE_UNIT)),
         "p50 ms": cell(_number(entry, quantities.p50_ms(entry), Affects.LATENCY), of_all_requests("ms p50")),
         "p99 ms": cell(_number(entry, quantities.p99_ms(entry), Affects.LATENCY), of_all_requests("ms p99")),

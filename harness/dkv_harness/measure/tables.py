@@ -24,7 +24,7 @@ from dkv_harness.measure.figures import (
     Row,
 )
 from dkv_harness.measure.files import SEARCH
-from dkv_harness.results import wording
+from dkv_harness.results import event_table, wording
 from dkv_harness.results.causes import Limiter
 from dkv_harness.results.record import MARK, MARK_LEGEND, PERCENTILES
 from dkv_harness.results.statistics import Spread, spread
@@ -137,7 +137,7 @@ def _time_cell(row: Row, values: Spread | None, marked_like: str) -> str:
 
 
 def _cause(row: Row) -> str:
-    return row.diagnosis.cause.value if row.diagnosis else ""
+    return row.diagnosis.label if row.diagnosis else ""
 
 
 def _grid(curve: Curve, rows: Sequence[dict[str, str]]) -> list[list[str]]:
@@ -196,6 +196,9 @@ def remarks(curve: Curve) -> Iterator[str]:
         yield f"{pace(curve)}: results are medians of the rounds, with any range in brackets; failed is a total."
     if curve.events:
         yield "The first two tables' latencies include the events. Undisturbed is between the warm-up and event 1."
+    for row in curve.rows:
+        if numbers := [number for number in curve.events if any(each.is_interrupted for each in row.windows(number))]:
+            yield f"With {row.variant.title}, {event_table.interruption(numbers)}, which counts as ∞."
     if usage(curve):
         yield "Node CPU is the highest mean of any node, in % of a core, and node MiB is the highest peak of memory."
     if any(row.spread(column) for row in curve.rows for column in ELECTIONS):
@@ -275,7 +278,7 @@ def records(curve: Curve) -> Iterator[dict[str, Any]]:
             **_ranges(row, OVERALL),
             "error": "; ".join(row.failures),
             **_ranges(row, LATENCY_BY_KIND | COUNTS_BY_KIND),
-            "cause": _cause(row),
+            "cause": row.diagnosis.cause.value if row.diagnosis else "",
             "limit_cause": row.runs[SEARCH].diagnosis.cause.value if row.limit else "",
             "requirement": row.limit.requirement if row.limit else "",
             "warnings": "; ".join([*curve.warnings, *row.warnings]),

@@ -61,6 +61,11 @@ class Diagnosis(msgspec.Struct, frozen=True):
     has_longest_stall: bool = False
     """Whether ``event`` had the longest stall. If not, it is named for having the most slow requests."""
 
+    @property
+    def label(self) -> str:
+        """What a table calls the cause: a measured one, or else the event that is to blame, if there is one."""
+        return f"event {self.event}" if self.cause is Limiter.UNCLEAR and self.event else self.cause.value
+
 
 class NodeProfile(msgspec.Struct, frozen=True, kw_only=True):
     """One node's mean resource usage over a period.

@@ -308,6 +308,11 @@ class EventResult:
         return self.failures.total()
 
     @property
+    def is_interrupted(self) -> bool:
+        """Whether the next event came before the recovery."""
+        return self.unrecovered_ms is not None and not self.is_unfinished
+
+    @property
     def lasted_ms(self) -> float:
         """The time from the event to the end of its window."""
         return 1e3 * max(0.0, (self.window.to_s or 0) - self.window.at_s)

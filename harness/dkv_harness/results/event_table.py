@@ -153,19 +153,19 @@ def remarks(rows: Sequence[EventResult]) -> Iterator[str]:
     yield from (f"WARNING: {warning}" for warning in generator_warnings(rows))
 
 
+def interruption(numbers: Sequence[int]) -> str:
+    """Say that the next event interrupted the recovery from the events with these numbers."""
+    events = "events" if numbers[1:] else "event"
+    return f"the next event came before the recovery from {events} {', '.join(map(str, numbers))}"
+
+
 def event_remarks(rows: Sequence[EventResult]) -> Iterator[str]:
     """Yield a note for each event that was skipped, came late, had warnings or a flood, or whose row is incomplete.
 
     One note names all events whose recovery the next event interrupted.
     """
-    interrupted = {
-        row.window.number_at(place)
-        for place, row in enumerate(rows)
-        if row.unrecovered_ms is not None and not row.is_unfinished
-    }
-    if interrupted:
-        numbers = ", ".join(map(str, sorted(interrupted)))
-        yield f"the next event came before the recovery from event{'s' * (len(interrupted) > 1)} {numbers}"
+    if interrupted := {row.window.number_at(place) for place, row in enumerate(rows) if row.is_interrupted}:
+        yield interruption(sorted(interrupted))
     for number, row in numbered(rows):
         window = row.window
         if window.left_out:

@@ -257,3 +257,17 @@ def test_the_first_screen_has_the_regression_its_chart_and_the_runs(tmp_path):
     assert rows[0].startswith("6 night-06 REGRESSION disk")
     assert rows[5].startswith("1 night-01 first baseline")
     assert colours == 3
+
+
+def test_the_trend_names_the_event_that_is_to_blame_but_its_record_keeps_the_cause():
+    found = judged(NORMAL, load_test(30, diagnosis=Diagnosis(event="kill leader")))
+    assert [cell.text for cell in trend.columns(found)[trend.CAUSE]] == ["unclear", "event kill leader"]
+    assert [each["cause"] for each in trend.records(found)] == ["unclear", "unclear"]
+
+
+def test_a_note_says_that_the_next_event_came_before_a_recovery():
+    run = load_test(stall_s=1)
+    quiet, event = run.events
+    event = replace(event, cost=replace(event.cost, recovery_ms=float("inf"), unrecovered_ms=7740))
+    found = comparison.compare(run, replace(run, events=(quiet, event)), Random(0))
+    assert "In B the next event came before the recovery from event 1, which counts as ∞." in found.warnings

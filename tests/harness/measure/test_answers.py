@@ -9,6 +9,7 @@ from dkv_harness.measure import answers, charts, event_charts, results, tables
 from dkv_harness.measure.factors import variants_of
 from dkv_harness.measure.figures import Curve, Row
 from dkv_harness.results import plots
+from dkv_harness.results.causes import Diagnosis
 from dkv_harness.results.event_result import EventResult, EventWindow, TermResult
 from dkv_harness.results.record import Caveat, Requests, Result
 
@@ -203,3 +204,16 @@ def test_long_durations_on_a_chart_axis_are_labelled_in_seconds():
 def test_warnings_that_differ_only_in_their_numbers_are_merged_into_one_line(first, second, merged):
     curve = curve_of([round_of(1, warnings=[first])], [round_of(1, warnings=[second])])
     assert tables.warnings(curve) == (merged or [f"nodes 3, round 1: {first}", f"nodes 5, round 1: {second}"])
+
+
+def test_the_table_names_the_event_that_is_to_blame_but_the_record_keeps_its_cause():
+    curve = curve_of([msgspec.structs.replace(round_of(30, 45), diagnosis=Diagnosis(event="roll all"))])
+    assert tables.by_kind(curve)[1][-1] == "event roll all"
+    assert next(tables.records(curve))["cause"] == "unclear"
+
+
+@pytest.mark.parametrize("unrecovered_ms", [7740, None])
+def test_a_note_says_that_the_next_event_came_before_a_recovery(unrecovered_ms):
+    event = window("kill all", 45, recovery_ms=float("inf"), unrecovered_ms=unrecovered_ms)
+    text = tables.text(curve_of([msgspec.structs.replace(round_of(30, 45), events=(event,))]))
+    assert ("With nodes 3, the next event came before the recovery from event 1," in text) == bool(unrecovered_ms)
