@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
-from dkv_harness.compare import quantities, titles, trend
+from dkv_harness.compare import formatting, quantities, titles, trend
 from dkv_harness.compare.history import Entry, History, Status
 from dkv_harness.compare.rows import ComparedRow, RowKind
 from dkv_harness.results import wording
@@ -16,6 +16,8 @@ from dkv_harness.results.statistics import spread
 
 TICKS_MAX = 10
 """The most labels that fit below a chart."""
+TEXT_WIDTH_MAX = 70
+"""The characters that fit a chart's title, or an entry of its legend."""
 HEIGHT_IN = 1.6
 """With axes this low, the verdict, a chart and the latest runs fit a screen of 768 pixels."""
 HOLLOW = "Tests with a hollow marker, and regressions, do not count for the later ones"
@@ -47,16 +49,10 @@ def of_history(history: History) -> list[Curves]:
     left_out = (Status.OTHER_SETTINGS, Status.NO_RESULT)
     tests = {number: entry for number, entry in enumerate(history.entries, 1) if entry.status not in left_out}
     plans = [*_usual_plans(history)]
-    if worst := _worst(history.last):
+    if worst := next(iter(history.last.regressions + history.last.suspects), None):
         first = next((plan for plan in plans if plan.shows(worst)), None) or _plan_of(worst)
         plans = [first, *(plan for plan in plans if plan is not first)]
     return [_chart(plan, tests) for plan in plans]
-
-
-def _worst(entry: Entry) -> ComparedRow | None:
-    rows = entry.comparison.rows if entry.comparison else ()
-    suspects = titles.worst_first(row for row in rows if row.verdict in (Change.MAYBE_WORSE, Change.DISTURBED))
-    return next(iter(entry.regressions + suspects), None)
 
 
 def _usual_plans(history: History) -> Iterator[Plan]:
@@ -78,7 +74,7 @@ def _usual_plans(history: History) -> Iterator[Plan]:
 
 def _plan_of(row: ComparedRow) -> Plan:
     """Return a chart of a result that no usual chart shows."""
-    title = titles.title(row)
+    title = formatting.cut(titles.title(row), TEXT_WIDTH_MAX)
     unit = "per second" if row.unit == RATE_UNIT else row.unit.partition(" ")[0]
     return Plan(title if title.startswith("p") else title[0].upper() + title[1:], unit, [_series_of(row)])
 
@@ -93,7 +89,7 @@ def _series_of(row: ComparedRow) -> Series:
             return absent
         return None if own.kind is RowKind.EVENT and own.verdict is Change.FEW else own.b
 
-    return Series(row.label, value, lambda other: other.key == row.key)
+    return Series(formatting.cut(row.label, TEXT_WIDTH_MAX), value, lambda other: other.key == row.key)
 
 
 def _chart(plan: Plan, tests: dict[int, Entry]) -> Curves:

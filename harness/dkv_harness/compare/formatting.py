@@ -88,12 +88,23 @@ def wrapped(paragraphs: Iterable[str], width: int = WIDTH) -> Iterator[str]:
             yield ("  " if number else "") + line.plain.rstrip()
 
 
-def shortened(line: str) -> str:
-    """Escape a line, and leave out its last clauses until it fits WIDTH. If even the first is too long, cut that."""
+def shortened(line: str, label: str = "") -> str:
+    """Escape a line, and leave out its last clauses until it fits WIDTH.
+
+    If even the first is too long, cut the ``label`` in it, so that the values after it stay, and only then its end.
+    """
     line = clean(line)
-    ends = [len(line), *reversed([end.start() for end in CLAUSE_END.finditer(line)])]
-    fitting = next((line[:end] for end in ends if cell_len(line[:end]) <= WIDTH), None)
-    return fitting or f"{set_cell_size(line, WIDTH - 1)}…"
+    label = clean(label)
+    head, label, tail = line.partition(label) if label and label in line else ("", "", line)
+    ends = [len(tail), *reversed([end.start() for end in CLAUSE_END.finditer(tail)])]
+    end = next((end for end in ends if cell_len(head + label + tail[:end]) <= WIDTH), ends[-1])
+    label_width = max(LABEL_WIDTH_MIN, WIDTH - cell_len(head + tail[:end]))
+    return cut(head + cut(label, label_width) + tail[:end], WIDTH)
+
+
+def cut(text: str, width: int) -> str:
+    """Cut off the end of a text that takes more than ``width`` columns, and mark the cut."""
+    return text if cell_len(text) <= width else f"{set_cell_size(text, width - 1)}…"
 
 
 def fitted_table(rows: Sequence[Sequence[str]], numbers_from: int = 99) -> list[str]:

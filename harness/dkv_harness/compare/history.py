@@ -91,6 +91,12 @@ class Entry:
         return broken + titles.worst_first(others)
 
     @property
+    def suspects(self) -> list[ComparedRow]:
+        """The results that are worse, but too noisy or disturbed to be regressions. The worst is first."""
+        rows = self.comparison.rows if self.comparison else ()
+        return titles.worst_first(row for row in rows if row.verdict in (Change.MAYBE_WORSE, Change.DISTURBED))
+
+    @property
     def result(self) -> Result | None:
         return self.run.results[0] if self.run else None
 
@@ -124,6 +130,12 @@ class History:
             elif has_ended or entry.status.counts or entry.status is Status.REGRESSION:
                 break
         return first
+
+    @property
+    def is_slower_but_disturbed(self) -> bool:
+        """Whether the last test's disturbance is why its longer times cannot be judged."""
+        last = self.last
+        return last.status is Status.DISTURBED and last.comparison is not None and last.reason in self.undecided
 
     @property
     def exit_code(self) -> CompareExit:

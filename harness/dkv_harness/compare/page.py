@@ -32,24 +32,27 @@ def render(history: History, reports: Sequence[str]) -> str:
     ``reports`` has the URL of each test's report, or "" if it has none.
     """
     title = f"Trend of {counted(len(history.entries), 'load test')}"
-    word, answer, remarks = trend.conclusion(history)
+    word, answer, remarks, _ = trend.conclusion(history)
+    sentences = [answer, *_cause(history)]
     first, *others = (pages.picture(chart.title, plots.svg(chart)) for chart in charts.of_history(history))
     parts = [
         f'<header class="dkv"><h1>{title}</h1><p>{escape(trend.load(history))}</p></header>',
-        pages.banner(word, [answer, *_cause(history)], COLOURS[history.exit_code]),
+        pages.banner(word, sentences, COLOURS[history.exit_code]),
         first,
         f'<div class="dkv">{_runs(history, reports)}{pages.paragraphs(remarks)}</div>',
     ]
     if found := history.last.comparison:
         heading = f"<h2>The last run beside its baseline</h2>{pages.paragraphs([trend.baseline(history)])}"
         parts.append(f'<div class="dkv">{heading}{_results(found)}</div>')
-    if notes := pages.paragraphs(trend.notes(history, answer)):
+    if notes := pages.paragraphs(trend.notes(history, " ".join(sentences))):
         parts.append(f'<div class="dkv"><h2>Notes</h2>{notes}</div>')
     body = f'<main class="trend">{"".join([*parts, *others])}</main>'
     return pages.document(title, [body], _facts(history.last))
 
 
 def _cause(history: History) -> list[str]:
+    if history.is_slower_but_disturbed:
+        return [history.last.reason]
     result = history.last.result
     if history.since is None or result is None or result.diagnosis.label == Limiter.UNCLEAR:
         return []

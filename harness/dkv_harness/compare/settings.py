@@ -127,4 +127,8 @@ def differences(a: Any, b: Any) -> str:
     if not isinstance(a, dict) or not isinstance(b, dict):
         return "" if a == b else f"{a} → {b}"
     keys = [key for key in {**a, **b} if a.get(key) != b.get(key)]
-    return ", ".join(f"{key} {a.get(key, 'none')} → {b.get(key, 'none')}" for key in keys)
+
+    def value(fields: dict[str, Any], key: str) -> str:
+        return str(fields.get(key, "none")).removeprefix(f"{key} ")  # A version begins with its program's name.
+
+    return ", ".join(f"{key} {value(a, key)} → {value(b, key)}" for key in keys)

@@ -88,12 +88,16 @@ class Conclusion(NamedTuple):
     word: str
     answer: str
     remarks: list[str]
+    label: str = ""
+    """The label of the result that the answer names, if it names one."""
 
 
 def conclusion(history: History) -> Conclusion:
     last = history.last
-    if last.status is Status.DISTURBED and last.comparison and last.reason in history.undecided:
-        return Conclusion("CANNOT TELL", f"slower, but disturbed: {last.reason}", [])
+    if last.comparison and history.is_slower_but_disturbed:
+        slower = last.suspects or [max(last.comparison.rows, key=lambda row: row.time_loss)]
+        answer = f"slower, but disturbed: {titles.change(slower[0])}{titles.others(slower)}"
+        return Conclusion("CANNOT TELL", answer, [], slower[0].label)
     if history.exit_code is CompareExit.UNDECIDED:
         return Conclusion("CANNOT TELL", history.undecided.rstrip("."), [])
     if last.status is Status.ACCEPTED:
@@ -104,7 +108,8 @@ def conclusion(history: History) -> Conclusion:
     what = last.reason.rstrip(".") if worst.kind is RowKind.GUARANTEES else titles.change(worst)
     advice = f"To accept this level, create an empty file named {ACCEPTED} in the directory of {last.name}."
     remarks = [advice] if last.result and last.result.held else []
-    return Conclusion("REGRESSION", f"{what}, since {history.since.name}{titles.others(last.regressions)}", remarks)
+    answer = f"{what}, since {history.since.name}{titles.others(last.regressions)}"
+    return Conclusion("REGRESSION", answer, remarks, worst.label)
 
 
 def baseline(history: History) -> str:
@@ -162,8 +167,8 @@ def text(history: History) -> str:
     The verdict is one line, and the last, because workflows quote it with ``tail -n 1``. If it has to be shortened,
     a note has all of it.
     """
-    word, answer, remarks = conclusion(history)
-    last_line = formatting.shortened(f"{word}: {answer}")
+    word, answer, remarks, label = conclusion(history)
+    last_line = formatting.shortened(f"{word}: {answer}", label)
     details = [*notes(history, answer)]
     if last_line != clean(f"{word}: {answer}"):
         details.append(answer)

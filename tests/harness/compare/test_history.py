@@ -149,7 +149,7 @@ def test_a_run_stays_in_the_baseline_if_its_older_version_did_not_record_a_setti
 @pytest.mark.parametrize(
     ("runs", "code", "reason"),
     [
-        ([load_test(), load_test(), load_test(30, **BUSY_MACHINE)], 2, "other programs took 70%"),
+        ([load_test(), load_test(), load_test(30, **BUSY_MACHINE)], 2, "slower, but disturbed: p50 of all requests"),
         ([load_test(), load_test(), load_test(**BUSY_MACHINE)], 0, ""),
         (
             [load_test(), load_test(), load_test(30, failed=50, **BUSY_MACHINE)],

@@ -10,7 +10,7 @@ from random import Random
 from urllib.parse import unquote
 
 import pytest
-from dkv_harness.compare import charts, comparison, formatting, trend
+from dkv_harness.compare import charts, comparison, formatting, page, settings, trend
 from dkv_harness.results import disturbances, plots, statistics
 from dkv_harness.results.causes import Diagnosis, Limiter, Profile
 from dkv_harness.results.changes import Thresholds
@@ -118,10 +118,36 @@ def test_long_names_and_warnings_fit_120_columns_and_lose_no_character(tmp_path)
 
 
 def test_a_verdict_that_is_too_long_for_the_last_line_is_shortened_there_and_whole_in_a_note():
-    reason = "the load generator was too busy, and " + " ".join(["very"] * 15)
-    text = trend.text(judged(NORMAL, load_test(30, warnings=(Caveat(reason, is_generator_delay=True),))))
-    assert text.splitlines()[-1] == "CANNOT TELL: slower, but disturbed: the load generator was too busy"
+    reason = "requirement MISSED: p99<1ms, and " + " ".join(["very"] * 14)
+    text = trend.text(judged(load_test(held=False, missed=(reason,))))
+    assert text.splitlines()[-1] == "CANNOT TELL: the last test failed: requirement MISSED: p99<1ms"
     assert " ".join(text.split()).count(reason) == 1
+
+
+@pytest.mark.parametrize("slower_ms", [30, 13], ids=["a regression otherwise", "within the tolerance"])
+def test_a_disturbed_trend_names_its_result_and_says_the_disturbance_once(slower_ms):
+    found = judged(NORMAL, load_test(slower_ms, **BUSY_MACHINE))
+    text = trend.text(found)
+    assert text.splitlines()[-1].startswith("CANNOT TELL: slower, but disturbed: p")
+    for shown in (text, page.render(found, ["", ""])):
+        assert shown.count(f" of all requests: 10 ms → {slower_ms} ms") == 1
+        assert shown.count("other programs took 70%") == 1
+
+
+@pytest.mark.filterwarnings("error:Glyph")
+def test_a_long_request_name_is_cut_in_the_last_line_and_in_the_chart():
+    name = "夜. " + "/orders" * 30
+    found = judged(with_names({name: 10, "other": 10}), with_names({name: 90, "other": 10}))
+    last_line = trend.text(found).splitlines()[-1]
+    assert last_line.endswith("…: 10 ms → 90 ms, since night-2")
+    assert cell_len(last_line) == formatting.WIDTH
+    chart = charts.of_history(found)[0]
+    assert cell_len(chart.title) == cell_len(chart.lines[0].system) == charts.TEXT_WIDTH_MAX
+    assert "夜" in plots.svg(chart)
+
+
+def test_different_versions_name_their_program_once():
+    assert settings.differences({"dkv": "dkv 0.17.0"}, {"dkv": "dkv 0.18.0"}) == "dkv 0.17.0 → 0.18.0"
 
 
 def test_disturbances_that_differ_only_in_their_numbers_are_one_note():

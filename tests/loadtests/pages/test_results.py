@@ -99,6 +99,12 @@ def test_the_set_up_section_lists_the_conditions_request_mix_value_size_and_keys
         assert f"<dd>{fact}</dd>" in set_up
 
 
+def test_the_set_up_section_names_the_model_of_the_cpu() -> None:
+    made = outcome(2)
+    made.manifest["host"] = {**made.manifest["host"], "cpu_model": "Xeon 8488C"}
+    assert "<dd>Xeon 8488C</dd>" in results.page(made, {}).partition("Set-up")[2]
+
+
 def test_only_table_cells_with_failures_are_marked_as_failed() -> None:
     requests = [Request(101, 0.01, True, ""), Request(105, 0.01, True, "BUSY")]
     rows = costs(requests, [EventWindow("quiet", 100, 100, 104), EventWindow("kill", 104, 104, 108)])

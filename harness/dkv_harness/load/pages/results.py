@@ -39,6 +39,7 @@ from dkv_harness.report import fields, theme
 from dkv_harness.results import plots, record, repetitions, statistics, wording
 from dkv_harness.results.kept_events import kept_rows
 from dkv_harness.results.measurements import (
+    CPU_MODEL,
     DEFINITIONS,
     FAULTS,
     HIGHEST_RATE,
@@ -428,6 +429,7 @@ def _facts(outcome: Outcome) -> Iterator[tuple[str, str]]:
         "versions": ", ".join(manifest["versions"].values()),
         "load generator's host": f"{host['system']}, {host['processors']} CPUs, "
         f"load average before {wording.number(host['load_average_before'])}",
+        "load generator's CPU": host.get(CPU_MODEL),
         "begun": fields.in_words(manifest["began"], "began"),
     }
     yield from ((name, value) for name, value in facts.items() if value)
