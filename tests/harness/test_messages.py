@@ -18,7 +18,8 @@ import pytest
 from dkv_harness.cli.main import verbs
 
 ROOT = Path(dkv_harness.__file__).parent
-OPTION = re.compile(r'(?<![\w-])(?<!var\()(?<!style=")--[a-z][a-z-]*')  # Not the variables of CSS.
+OPTION = re.compile(r'(?<![\w-])(?<!var\()(?<!style=")--[a-z][a-z-]*[a-z](?![a-z-])')
+"""An option, but not a variable of CSS, nor a prefix of options such as ``--dkv-``."""
 COMMAND = re.compile(r"`(?:dkv-harness )?([a-z]+)((?: [^`]*)?)`")
 VERBS = {
     "bench": ("bench", "compare"),
