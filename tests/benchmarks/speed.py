@@ -51,8 +51,8 @@ Each result is the median of its rounds, with 64 clients and 1 KiB values unless
 behind. ≈ marks a difference within the noise: it is under {matters:.0%}, or the ratio's confidence interval includes 1.
 
 {table}
-The command is `python -m tests.benchmarks.speed`. The runs [on loopback](loopback/summary.md) and
-[between zones](zones/summary.md) have the ranges, the ratios with their intervals, and the machine.
+The command is `python -m tests.benchmarks.speed`. The runs [on loopback](loopback/summary.md), with {ours}, and
+[between zones](zones/summary.md), with {ours_in_zones}, have the ranges, the ratios with their intervals, and the machine.
 """
 
 
@@ -123,6 +123,7 @@ def page(runs):
     versions = run.manifest["versions"]
     return PAGE.format(
         ours=versions[OURS].partition(",")[0],
+        ours_in_zones=runs["zones"].manifest["versions"][OURS].partition(",")[0],
         theirs=versions[ETCD_GRPC],
         our_rate=median(rounds(run, OURS, "busy-set-rate")),
         their_rate=median(rounds(run, ETCD_GRPC, "busy-set-rate")),
