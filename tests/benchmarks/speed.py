@@ -52,7 +52,8 @@ behind. ≈ marks a difference within the noise: it is under {matters:.0%}, or t
 
 {table}
 The command is `python -m tests.benchmarks.speed`. The runs [on loopback](loopback/summary.md), with {ours}, and
-[between zones](zones/summary.md), with {ours_in_zones}, have the ranges, the ratios with their intervals, and the machine.
+[between zones](zones/summary.md), with {ours_in_zones}, have the ranges, the ratios with their intervals,
+and the machine.
 """
 
 
