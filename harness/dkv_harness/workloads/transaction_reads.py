@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from dkv.client import Get
 from dkv_harness.interfaces import Client, Version
 from dkv_harness.systems.clients.dkv_client import DkvClient
 from dkv_harness.systems.supervised.dkv import DkvSystem
@@ -17,8 +16,7 @@ from dkv_harness.workloads.node_reads import NodeReads
 
 class _Reader(DkvClient):
     async def read(self, key: str) -> Version:
-        (answer,) = (await self._do(self._client.txn().then(Get(key)).commit())).answers
-        return Version(None, 0) if answer.val is None else Version(answer.val, answer.revision)
+        return await self._read_in_transaction(key)
 
 
 def in_transactions(reads: NodeReads, system: DkvSystem, timeout_s: float) -> NodeReads:
