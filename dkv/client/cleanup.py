@@ -14,7 +14,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from dkv.client.interruptions import start_thread
+from dkv.client import threads
 from dkv.client.mutexes import interruptible
 
 BACKLOG_THREADS_MAX: Final = 8
@@ -26,9 +26,8 @@ BACKLOG_S_MAX: Final = 10.0
 
 def detach(work: Callable[[], None]) -> None:
     """Start the blocking ``work`` in a thread, and return at once."""
-    thread = threading.Thread(target=work, name="dkv-cleanup", daemon=False)
     try:
-        start_thread(thread)
+        threads.start("dkv-cleanup", work, daemon=False)
     except RuntimeError:  # The interpreter is ending, or the system has no thread left.
         work()
 

@@ -17,7 +17,8 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
-from dkv.client.interruptions import raise_if_interruption, start_thread
+from dkv.client import threads
+from dkv.client.interruptions import raise_if_interruption
 
 Addresses = Sequence[tuple[Any, Any, int, str, Any]]
 """A result of ``socket.getaddrinfo``."""
@@ -151,7 +152,7 @@ def _begin(host: str, port: int) -> Lookup:
         _lookups.clear()
     lookup = Lookup(host, port, () if last is None else last.addresses)
     try:
-        start_thread(threading.Thread(target=lookup.run, name="dkv-lookup", daemon=True))
+        threads.start("dkv-lookup", lookup.run)
     except RuntimeError:  # The interpreter is ending, or the system has no thread left.
         lookup.run()
     _lookups[host, port] = lookup

@@ -15,7 +15,7 @@ from urllib.parse import parse_qsl, urlsplit
 import pytest
 
 import dkv.client
-from dkv.client import Client, interruptions
+from dkv.client import Client, interruptions, threads
 from dkv.client.locking.entries import Entry
 from dkv.client.transport.http1 import ReplyStream, StreamedReply
 from tests.dkv.client.conftest import Answer, ScriptedNode
@@ -335,9 +335,13 @@ def test_ctrl_c_during_thread_start_is_raised_and_not_mistaken_for_a_thread_limi
         assert not store.holders
 
 
-def test_a_failed_thread_start_inside_an_except_block_raises_runtime_error():
+def test_a_failed_thread_start_inside_an_except_block_raises_runtime_error(monkeypatch):
+    def fail(thread):
+        raise RuntimeError("can't start new thread")
+
+    monkeypatch.setattr(threading.Thread, "start", fail)
     try:
         raise LookupError
     except LookupError:
         with pytest.raises(RuntimeError):
-            interruptions.start_thread(threading.current_thread())
+            threads.start("dkv-probe", print)
