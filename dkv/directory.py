@@ -225,7 +225,7 @@ def load_hints(path: Path) -> list[MemberInfo]:
     """
     try:
         hints = msgspec.json.decode(path.read_bytes(), type=list[_Hint])
-    except (OSError, msgspec.DecodeError, UnicodeDecodeError):
+    except OSError, msgspec.DecodeError, UnicodeDecodeError:
         return []
     whole = [each for each in hints if each.crc in (None, _crc(each))]
     return [MemberInfo(each.identity, each.name, each.rest, each.raft) for each in whole]

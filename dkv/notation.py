@@ -45,7 +45,7 @@ def seconds_in(text: str, *, needs_unit: bool = False) -> float:
                 return math.nan
             last_unit_s = UNIT_S[unit]
             total_s += float(number) * last_unit_s
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return math.nan
     return total_s
 

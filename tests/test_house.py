@@ -119,7 +119,7 @@ def test_the_import_check_detects_every_way_of_importing_a_test_file() -> None:
 
 LINUX_ONLY = re.compile(
     r"(.*\s)?/(proc|sys)/.*|ctypes|prctl|pidfd_\w+|f(data)?sync|posix_f(allocate|advise)|O_(DIRECT|TMPFILE|PATH|NOATIME)"
-    r"|F_FULLFSYNC|TCP_(?!NODELAY)[A-Z_]+|CLOCK_BOOTTIME|sched_[gs]etaffinity|waitid|epoll|eventfd|timerfd_\w+|memfd_create"
+    r"|F_FULLFSYNC|TCP_(?!NODELAY)[A-Z_]+|CLOCK_BOOTTIME|sched_[gs]etaffinity|epoll|eventfd|timerfd_\w+|memfd_create"
     r"|pipe2|setns|sigtimedwait|sigwaitinfo|MSG_(MORE|NOSIGNAL)|SO_PEERCRED|io_counters|cpu_affinity|127\.0\.0\.[2-9]"
 )
 """Names and texts that macOS lacks, or where they mean less, as ``fsync``."""

@@ -1,6 +1,5 @@
-# Every push to main or to a pull request: chaos, a load test, what .ci/run does, the quick tests on the other Pythons
-# and the oldest libraries, the compiled form on the newest Python, and on macOS what is promised there. Every night:
-# chaos for long, with everything on.
+# Every push to main or to a pull request: chaos, a load test, what .ci/run does, the quick tests with the oldest
+# libraries, and on macOS what is promised there. Every night: chaos for long, with everything on.
 name: ci
 
 on:
@@ -27,7 +26,7 @@ jobs:
       - uses: actions/checkout@v6
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.12"
+          python-version: "3.15"
           cache: pip
           cache-dependency-path: pyproject.toml
       - name: Install the testbed, and allow the namespaces that partitions need
@@ -57,7 +56,7 @@ jobs:
       - uses: actions/checkout@v6
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.12"
+          python-version: "3.15"
           cache: pip
           cache-dependency-path: pyproject.toml
       - run: pip install -e '.[load]'
@@ -84,7 +83,7 @@ jobs:
           fetch-depth: 0  # The tests of upgrades take the released versions from the history.
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version: "3.15"
           cache: pip
           # The second file gives this job another key than chaos, which ends sooner and has fewer packages.
           cache-dependency-path: |
@@ -107,45 +106,6 @@ jobs:
           name: runs
           path: ${{ runner.temp }}/runs
 
-  quick:
-    if: github.event_name != 'schedule'
-    runs-on: ubuntu-24.04
-    timeout-minutes: 20
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.12", "3.13", "3.14", "3.15"]
-    steps:
-      - uses: actions/checkout@v6
-      - uses: actions/setup-python@v6
-        with:
-          python-version: ${{ matrix.python }}
-          cache: pip
-          cache-dependency-path: |
-            pyproject.toml
-            .ci/run
-      - run: pip install -e '.[dev]'
-      - run: pytest -n auto -m "not slow"
-
-  compiled:
-    if: github.event_name != 'schedule'
-    runs-on: ubuntu-24.04
-    timeout-minutes: 30
-    steps:
-      - uses: actions/checkout@v6
-      - uses: actions/setup-python@v6
-        with:
-          python-version: "3.15"
-          cache: pip
-          cache-dependency-path: |
-            pyproject.toml
-            .ci/run
-      - run: pip install -e '.[dev]'
-      - name: What runs compiled in a user's process, with warnings as errors
-        run: >-
-          .ci/compiled tests/test_compiled.py tests/test_compiled_cancellation.py tests/dkv/client/test_clients.py
-          tests/harness/fixtures/test_warnings_as_errors.py
-
   lowest:
     if: github.event_name != 'schedule'
     runs-on: ubuntu-24.04
@@ -154,7 +114,7 @@ jobs:
       - uses: actions/checkout@v6
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version: "3.15"
       - run: pip install -e '.[dev]'
       # A step of its own, since the linters ask for newer libraries than dkv does.
       - run: pip install $(.ci/lowest)
@@ -164,15 +124,11 @@ jobs:
     if: github.event_name != 'schedule'
     runs-on: macos-15
     timeout-minutes: 45
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.11", "3.14"]
     steps:
       - uses: actions/checkout@v6
       - uses: actions/setup-python@v6
         with:
-          python-version: ${{ matrix.python }}
+          python-version: "3.15"
           cache: pip
           cache-dependency-path: pyproject.toml
       - run: python3 -m venv .venv && .venv/bin/python -m pip install --quiet -e '.[dev]'
@@ -197,7 +153,7 @@ jobs:
       - uses: actions/checkout@v6
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version: "3.15"
           cache: pip
           cache-dependency-path: pyproject.toml
       - run: |

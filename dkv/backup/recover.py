@@ -77,7 +77,7 @@ def probe(found: Survivors) -> dict[str, Sign]:
             return Sign.SILENT if refused.reason is Refusal.STRANGER else Sign.RUNS
         except ConnectionResetError:  # A node that insists on TLS hangs up.
             return Sign.RUNS
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return Sign.SILENT
         return Sign.RUNS
 

@@ -59,7 +59,7 @@ class Authority:
         try:
             signer = serialization.load_pem_private_key(key, password=None)
             known = x509.load_pem_x509_certificates(certificates)
-        except (TypeError, ValueError, UnsupportedAlgorithm):
+        except TypeError, ValueError, UnsupportedAlgorithm:
             raise ValueError(
                 "the certificate or key is not a PEM file, or the key is encrypted or of an unknown kind"
             ) from None
@@ -157,7 +157,7 @@ def _chain_from(first: x509.Certificate, known: Sequence[x509.Certificate]) -> l
 def _has_signed(authority: x509.Certificate, certificate: x509.Certificate) -> bool:
     try:
         certificate.verify_directly_issued_by(authority)
-    except (InvalidSignature, TypeError, UnsupportedAlgorithm, ValueError):
+    except InvalidSignature, TypeError, UnsupportedAlgorithm, ValueError:
         return False
     return True
 

@@ -110,9 +110,9 @@ def _former_hosts(directory: Path, name: str) -> list[str]:
     path = directory / f"{name}.pem"
     try:
         return hosts_in(path.read_bytes(), name)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return []
-    except (OSError, ValueError):
+    except OSError, ValueError:
         complain(f"{path} cannot be read, so its hosts are not kept. If it had any, rerun with {name}=HOST,...")
         return []
 

@@ -119,7 +119,7 @@ class Download:
                 try:
                     with self._pipe() if path is None else _part_of(path) as write:
                         return self._fetch(node, write)
-                except (Unauthorized, Forbidden):
+                except Unauthorized, Forbidden:
                     raise
                 except DkvError as error:
                     error.node = node

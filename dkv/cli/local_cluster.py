@@ -67,7 +67,7 @@ def find_local_cluster() -> LocalCluster | None:
             tls_ca=str(run_dir / "cluster.secrets" / "ca.pem") if roster.get("tls") else None,
             has_default_ports=roster["offset"] == 0,
         )
-    except (OSError, RuntimeError, ValueError, LookupError, TypeError, AttributeError):
+    except OSError, RuntimeError, ValueError, LookupError, TypeError, AttributeError:
         return None
 
 

@@ -129,7 +129,7 @@ def _check_link_to_leader(client: Client) -> None:
     leader = client._run(calls.leader(), None, CHECK_TIMEOUT_S)["rest"]
     try:
         client._run(calls.leader(), leader, CHECK_TIMEOUT_S / 2)
-    except (Timeout, Unreachable):
+    except Timeout, Unreachable:
         with client._lock:
             client._session.nodes.note_unreachable(leader, client._clock())
 

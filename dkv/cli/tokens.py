@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -12,8 +12,6 @@ from dkv.client.requests.tokens import TokenInfo
 from dkv.errors import exit_codes
 from dkv.protocol.auth import new_token
 from dkv.runtime.command_line import CommandsByTask
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 _HELP = """Say who may read and write which keys.
 
@@ -32,7 +30,7 @@ def token_commands() -> list[click.Command]:
     ]
 
 
-def _with_rights(command: F) -> F:
+def _with_rights[F: Callable[..., Any]](command: F) -> F:
     for option in (
         click.option("--admin", is_flag=True, help="Allow everything: all keys, members, backups, tokens."),
         click.option(

@@ -94,7 +94,7 @@ def _json_at_start(text: str) -> str:
         return ""
     try:
         end = json.JSONDecoder().raw_decode(text)[1]
-    except (RecursionError, ValueError):
+    except RecursionError, ValueError:
         return ""
     return "" if text[end : end + 1].strip(_BLANKS) else text[:end]
 

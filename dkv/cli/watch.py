@@ -130,7 +130,7 @@ def _when_reader_leaves(tell: Callable[[], None]) -> None:
     """
     try:
         descriptor = sys.stdout.fileno()
-    except (AttributeError, OSError, ValueError):  # Standard output is closed, or is not a real file.
+    except AttributeError, OSError, ValueError:  # Standard output is closed, or is not a real file.
         return
 
     def wait() -> None:

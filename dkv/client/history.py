@@ -28,11 +28,6 @@ class EventType(StrEnum):
     INFO = "info"
 
 
-# Python 3.11 is slow to look up a member of an enum.
-_INVOKE = EventType.INVOKE
-_OK = EventType.OK
-
-
 @dataclass(frozen=True, slots=True)
 class Event:
     """The invocation or the end of one call, as recorded in a Jepsen-style history.
@@ -77,7 +72,7 @@ class Recording:
         self._call = call
 
     def __enter__(self) -> Recording:
-        self._tell(_INVOKE, self._call.value)
+        self._tell(EventType.INVOKE, self._call.value)
         return self
 
     def ok(self, done: Done[Any]) -> None:
@@ -92,7 +87,7 @@ class Recording:
                 value = done.value.found
         elif self._call.f in ("batch", "txn"):
             value = done.value
-        self._tell(_OK, value, revision, done.node)
+        self._tell(EventType.OK, value, revision, done.node)
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None

@@ -94,7 +94,7 @@ class LoopResources:
         self._streams.add(stream := Stream())
         return stream
 
-    async def _closing_with_the_loop(self) -> AsyncGenerator[None, None]:
+    async def _closing_with_the_loop(self) -> AsyncGenerator[None]:
         """An async generator whose only purpose is to close the connections when the event loop ends.
 
         This works because ``asyncio.run`` finalises all started async generators before it closes the loop.

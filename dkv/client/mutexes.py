@@ -1,17 +1,14 @@
 """A wrapper for thread locks, so that Ctrl-C at the start of a ``with`` statement cannot leave them locked.
 
-Python 3.14 may run a signal handler just after a built-in ``__enter__`` has returned. If the handler raises,
+Python may run a signal handler just after a built-in ``__enter__`` has returned. If the handler raises,
 ``__exit__`` is not called. There is no such gap after an ``__enter__`` that is written in Python, so the wrapper
 provides one.
 """
 
 from __future__ import annotations
 
-import sys
 from operator import attrgetter
-from typing import Any, TypeVar, cast
-
-L = TypeVar("L")
+from typing import Any, cast
 
 
 class _Mutex:
@@ -38,8 +35,6 @@ class _Mutex:
     """
 
 
-def interruptible(lock: L) -> L:
-    """Wrap a ``threading.Lock`` or ``RLock`` if necessary, so that Ctrl-C in a ``with`` statement cannot leave it
-    locked.
-    """
-    return cast(L, _Mutex(lock)) if sys.version_info >= (3, 14) else lock
+def interruptible[L](lock: L) -> L:
+    """Wrap a ``threading.Lock`` or ``RLock``, so that Ctrl-C in a ``with`` statement cannot leave it locked."""
+    return cast(L, _Mutex(lock))

@@ -96,7 +96,7 @@ class Waiting:
             while True:
                 try:
                     yield from poll()
-                except (Locked, WaitTimeout):
+                except Locked, WaitTimeout:
                     if self._clock() >= self._until:
                         raise
                     is_warned = False

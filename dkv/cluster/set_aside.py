@@ -180,7 +180,7 @@ def list_all(data_dir: Path) -> Sequence[tuple[Path, SetAside]]:
     for path in sorted(data_dir.glob(f"{FOLDER}*/{RECORD}")):
         try:
             found.append((path.parent, msgspec.json.decode(path.read_bytes(), type=SetAside)))
-        except (OSError, msgspec.DecodeError, UnicodeDecodeError):
+        except OSError, msgspec.DecodeError, UnicodeDecodeError:
             continue
     return found
 

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
 from dkv.errors import BadRequest
 
-T = TypeVar("T")
 
-
-def understood(document: Any, kind: type[T]) -> T:
+def understood[T](document: Any, kind: type[T]) -> T:
     """Convert ``document`` to the type ``kind``. Raises ``BadRequest`` with the reason."""
     try:
         return msgspec.convert(document, kind)

@@ -25,7 +25,7 @@ import re
 from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Iterator
 from enum import StrEnum
-from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 import msgspec
 
@@ -37,9 +37,6 @@ from dkv.runtime.clock import NEVER, Clock, MonotonicClock
 
 if TYPE_CHECKING:
     import random
-
-
-T = TypeVar("T")
 
 
 class Course(Shape, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -56,7 +53,7 @@ class Course(Shape, frozen=True, forbid_unknown_fields=True, omit_defaults=True)
         return Shape(*(getattr(self, field) for field in Shape.__struct_fields__))
 
 
-class Sorter(Generic[T]):
+class Sorter[T]:
     """Applies the injected faults to one direction of a link, with optional extra faults per message type. Does no I/O.
 
     A ``Pipe`` is a queue that delays, loses or duplicates items. All traffic passes through one common pipe. A message

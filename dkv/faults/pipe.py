@@ -13,14 +13,13 @@ from __future__ import annotations
 import heapq
 from collections.abc import Iterator
 from enum import Enum
-from typing import TYPE_CHECKING, Annotated, Generic, TypeVar
+from typing import TYPE_CHECKING, Annotated
 
 import msgspec
 
 if TYPE_CHECKING:
     import random
 
-T = TypeVar("T")
 
 OVERTAKEN_S = 0.1
 """The maximum extra delay of a message that is chosen for reordering.
@@ -61,7 +60,7 @@ class Kind(Enum):
     """A part of a TCP stream, which arrives exactly once and in order."""
 
 
-class Pipe(Generic[T]):
+class Pipe[T]:
     """The items in transit on one direction of a link."""
 
     def __init__(self, rng: random.Random, shape: Shape = STRAIGHT, base_delay_s: float = 0.0) -> None:

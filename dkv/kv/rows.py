@@ -6,8 +6,7 @@ replaced row need not be recomputed. A snapshot is written and loaded without de
 also smaller than a decoded row: 170 bytes instead of 240, for a value of 100 bytes.
 
 Keys are spread over many dicts (*tables*) by their hash, because resizing a single dict of a million rows would stall
-the node. No other code depends on which table holds a key, so that hash may differ between processes. Python's cyclic
-garbage collector does not track dicts that hold only text and bytes, so a million rows add no collection time.
+the node. No other code depends on which table holds a key, so that hash may differ between processes.
 
 While a snapshot runs, the tables are left unchanged. Changes go into a separate dict, the *overlay*, which lookups
 check first. After the snapshot, each log entry merges a few of those changes into the tables. So a write during a

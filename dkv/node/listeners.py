@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
-from typing import Annotated, Final, NamedTuple, TypeVar
+from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
@@ -146,8 +146,6 @@ async def _with_retries(what: str, look_up: Callable[[], Awaitable[str]]) -> str
         await asyncio.sleep(NAME_RETRY_S)
 
 
-T = TypeVar("T")
-
 Port = Annotated[int, msgspec.Meta(ge=0, le=65535)]
 
 log = logging.getLogger(__name__)
@@ -165,7 +163,7 @@ def load_ports(path: Path) -> Ports:
     """Read what ``save_ports`` wrote. All ports are 0 if the file is missing or unreadable."""
     try:
         return msgspec.json.decode(path.read_bytes(), type=Ports)
-    except (OSError, msgspec.DecodeError, UnicodeDecodeError):
+    except OSError, msgspec.DecodeError, UnicodeDecodeError:
         return Ports()
 
 
@@ -179,7 +177,7 @@ def save_ports(path: Path, ports: Ports, files: Files = OS_FILES) -> None:
         log.warning("%s could not be written, which does not affect the data: %s", path, error)
 
 
-def listen_preferring_last_port(wanted: int, before: int, listen: Callable[[int], T]) -> T:
+def listen_preferring_last_port[T](wanted: int, before: int, listen: Callable[[int], T]) -> T:
     """Call ``listen`` with port ``wanted``. If that is 0, try the previous port ``before`` first.
 
     Raises ``StartupError``.

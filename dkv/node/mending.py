@@ -145,7 +145,7 @@ class Mending:
         """Return the node's answer to ``GET /nodes`` or its error response; None if neither came."""
         try:
             return msgspec.convert(await self._call(rest, "GET", "/nodes", None, self._clock.now() + CALL_S), Nodes)
-        except (Unreachable, Timeout, UnknownOutcome, msgspec.ValidationError):
+        except Unreachable, Timeout, UnknownOutcome, msgspec.ValidationError:
             return None
         except DkvError as refusal:
             return refusal

@@ -103,5 +103,5 @@ class MoveAnnouncement:
         try:
             answer = await self._call(peer.rest, "GET", "/nodes", None, self._clock.now() + CALL_S)
             return not msgspec.convert(answer, Nodes).has_saved_move(self._me, self._index)
-        except (DkvError, msgspec.ValidationError):
+        except DkvError, msgspec.ValidationError:
             return self._components.peers.is_up(peer.identity)

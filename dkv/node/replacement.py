@@ -219,7 +219,7 @@ class ReplacementNotifier:
         except HandshakeRefused as refused:
             if refused.reason in (Refusal.WRONG_SECRET, Refusal.WRONG_NODE, Refusal.WRONG_NAME):
                 self._warn(lost, f"cannot be told to stop ({refused}). Stop it yourself")
-        except (socket.gaierror, ValueError):
+        except socket.gaierror, ValueError:
             pass
         except OSError:
             return DIAL_S

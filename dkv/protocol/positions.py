@@ -27,7 +27,7 @@ def revisions_in(token: str) -> dict[int, int]:
     """Return the revision that ``token`` has for each Raft group, or nothing if it is no token."""
     try:
         start = _decode(urlsafe_b64decode(token + "=" * (-len(token) % 4)))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {}
     return {group: revision for group, revision, _ in start.positions if group}  # Group 0 is a flag.
 

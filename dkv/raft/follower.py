@@ -7,7 +7,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from dkv.raft.contracts import NodeId, StateMachine
 from dkv.raft.election import Candidate
@@ -19,8 +19,6 @@ from dkv.raft.messages import AppendEntries, AppendReply, Message, SnapshotNotic
 from dkv.raft.snapshots import ReadySnapshot
 from dkv.raft.state import State
 from dkv.runtime.clock import NEVER, Clock
-
-M = TypeVar("M", bound=StateMachine)
 
 RECENT_READ_S: Final = 1.0
 """How long a follower keeps its state fully up to date after a client has watched or read locally there.
@@ -38,7 +36,7 @@ of the Raft loop. The limit is a handful of sets, which take no longer to apply 
 """
 
 
-class Follower(Generic[M]):
+class Follower[M: StateMachine]:
     """The follower's side of replication: accepts entries and snapshots, and decides when entries are applied.
 
     ``send(node, message)`` queues a message in the turn's outbox. ``heard_at`` is the clock time of the last message

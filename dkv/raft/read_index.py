@@ -24,7 +24,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Collection
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from dkv.errors import NoLeader
 from dkv.raft.contracts import NodeId, Ticket
@@ -34,8 +34,6 @@ from dkv.raft.options import Options
 from dkv.raft.quickest import FAR_S, Quickest
 from dkv.raft.thrifty_quorum import ThriftyQuorum
 from dkv.runtime.clock import NEVER
-
-R = TypeVar("R")
 
 NO_LEADER_RETRY_S: Final = 0.2
 """The retry delay that a node without a leader suggests to clients: a third of the shortest election timeout."""
@@ -64,7 +62,7 @@ def next_round_at(running: int, last_began_at: float, round_trip_s: float) -> fl
     return last_began_at + round_trip_s / ROUNDS_PER_TRIP
 
 
-class _Round(Generic[R]):
+class _Round[R]:
     def __init__(self, number: int, commit_index: int, readers: list[R], confirmed_by: set[NodeId], now: float) -> None:
         self.number = number
         self.commit_index = commit_index
@@ -74,7 +72,7 @@ class _Round(Generic[R]):
         self.is_answered = False
 
 
-class ReadRounds(Generic[R]):
+class ReadRounds[R]:
     """The leader's side of ReadIndex: rounds of probes in which a majority confirms the leader's term.
 
     A round serves all reads that arrived before it was first sent. Reads that arrive later share a later round. ``R``
@@ -202,7 +200,7 @@ class ReadRounds(Generic[R]):
         return not self._running and not self._waiting
 
 
-class _Question(Generic[R]):
+class _Question[R]:
     """A follower's request for a read index that is in flight. ``readers`` holds (arrival time, reader) pairs."""
 
     def __init__(self, ticket: int, readers: list[tuple[float, R]], now: float) -> None:
@@ -211,7 +209,7 @@ class _Question(Generic[R]):
         self.began_at = now
 
 
-class RemoteReads(Generic[R]):
+class RemoteReads[R]:
     """The follower's side of ReadIndex: asks the leader for a read index.
 
     A request serves all reads that arrived before it was first sent.

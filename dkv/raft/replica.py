@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterator
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from dkv.errors import DkvError, NotLeader
 from dkv.faults.points import Hit, pass_by
@@ -115,8 +115,6 @@ class Dispatch:
         return term == self._library.term and self._library.is_leader
 
 
-M = TypeVar("M", bound=StateMachine)
-
 ARRIVING_S_MAX: Final = 90.0
 """How long the arriving bytes of incomplete messages may substitute for a peer's heartbeats or replies.
 
@@ -128,7 +126,7 @@ _REGULAR: Final = bytes([m.REGULAR])
 _ROLES: Final = (Role.FOLLOWER, Role.CANDIDATE, Role.LEADER)
 
 
-class Replica(Generic[M]):
+class Replica[M: StateMachine]:
     """This node's member of one Raft group. ``M`` is the type of its state machine.
 
     In each iteration of the Raft loop (a *turn*), the caller first passes in messages and requests. It then calls

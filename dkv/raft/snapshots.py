@@ -12,7 +12,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 from dkv.raft.contracts import (
     CheckpointCorrupt,
@@ -26,8 +25,6 @@ from dkv.raft.contracts import (
 )
 from dkv.raft.messages import SnapshotChunk, SnapshotPull
 from dkv.raft.options import Options
-
-M = TypeVar("M", bound=StateMachine)
 
 Background = Callable[[Callable[[], object], Callable[[object], None]], None]
 """The type of a function ``background(work, done)`` that runs ``work`` in a thread.
@@ -122,14 +119,14 @@ class _Transfer:
 
 
 @dataclass(frozen=True, slots=True)
-class ReadySnapshot(Generic[M]):
+class ReadySnapshot[M: StateMachine]:
     """A received snapshot that is durable under its final name, verified and loaded, but not yet installed."""
 
     header: CheckpointHeader
     machine: M
 
 
-class SnapshotReceiver(Generic[M]):
+class SnapshotReceiver[M: StateMachine]:
     """Downloads one snapshot at a time from the leader, stores it, and verifies and loads it in the background.
 
     Loading a completely received snapshot is postponed as long as the callback ``must_wait()`` returns True.

@@ -19,7 +19,7 @@ import logging
 import sys
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from dkv.raft.catch_up import CatchUp
 from dkv.raft.contracts import (
@@ -451,10 +451,7 @@ def _raise_if_failed(outcome: object) -> None:
         raise outcome
 
 
-M = TypeVar("M", bound=StateMachine)
-
-
-class State(Generic[M]):
+class State[M: StateMachine]:
     """Owns a replica's state machine: applies entries, writes checkpoints, and sends and installs snapshots.
 
     Installing a snapshot replaces ``machine``, so callers must not keep a reference to it.
@@ -707,7 +704,7 @@ class State(Generic[M]):
             self._send(node, message)
 
 
-def _load(checkpoints: CheckpointStore, index: int, load_machine: Callable[[Iterator[bytes]], M]) -> M:
+def _load[M: StateMachine](checkpoints: CheckpointStore, index: int, load_machine: Callable[[Iterator[bytes]], M]) -> M:
     try:
         file = checkpoints.open(index)
         try:

@@ -99,7 +99,7 @@ def trusting(file: str | os.PathLike[str] | None = None, *, pem: str | None = No
 
 
 def _with_our_rules(context: ssl.SSLContext) -> ssl.SSLContext:
-    """Set the two verification flags whose defaults Python 3.13 changed, so that all versions behave alike.
+    """Set the two verification flags on which dkv relies.
 
     Partial chains are allowed: as in curl and Go, an intermediate authority can be trusted without its root. Strict
     checking is off, so an authority's certificate needs no keyUsage or key identifier. The reason is that ``openssl req
@@ -198,7 +198,7 @@ class Certificates:
         client.check_hostname = True
         try:
             _handshake(client, serving, self._host)
-        except (ssl.SSLError, ValueError):
+        except ssl.SSLError, ValueError:
             return False
         return True
 
@@ -267,7 +267,7 @@ def _chain_under(authorities: Sequence[bytes], serving: ssl.SSLContext, *, needs
 def _verified_chain(dialler: ssl.SSLObject) -> list[Link]:
     """Return a connection's verified chain, with dates.
 
-    This uses a private method, present since Python 3.10. The public one needs 3.13 and gives no dates.
+    This uses a private method, because the public one gives no dates.
     """
     links = []
     for certificate in cast(Any, dialler)._sslobj.get_verified_chain():

@@ -5,12 +5,9 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-def in_thread(request: Callable[[], T]) -> Future[T]:
+def in_thread[T](request: Callable[[], T]) -> Future[T]:
     """Run ``request`` in a daemon thread, so that Ctrl-C exits at once. Return a future of its result.
 
     The module ``tls_threads`` explains the thread's name.

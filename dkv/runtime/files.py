@@ -154,7 +154,7 @@ def is_named(path: str, status: os.stat_result, directory_fd: int | None = None)
     """Return whether ``path`` leads to the inode that ``status`` describes. Raises ``OSError`` if ``stat`` fails."""
     try:
         found = os.stat(path, dir_fd=directory_fd)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return False
     return found.st_ino == status.st_ino and found.st_dev == status.st_dev
 

@@ -116,7 +116,7 @@ class LineFormatter:
             fields["dropped"] = dropped
         try:
             return self._encode(fields) + b"\n"
-        except (ValueError, TypeError, RecursionError):  # lone surrogates, keys that are no strings, cycles
+        except ValueError, TypeError, RecursionError:  # lone surrogates, keys that are no strings, cycles
             return self._encode({name: ascii(value) for name, value in fields.items()}) + b"\n"
 
 

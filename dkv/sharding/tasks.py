@@ -10,7 +10,6 @@ from typing import Any, TypeVar
 from dkv.errors import DkvError, Outcome, ShuttingDown
 from dkv.raft.contracts import Ticket
 
-K = TypeVar("K")
 T = TypeVar("T")
 
 
@@ -64,7 +63,7 @@ class Bell:
         self._event.clear()
 
 
-async def outcomes(works: Mapping[K, Awaitable[T]]) -> dict[K, T | DkvError]:
+async def outcomes[K, T](works: Mapping[K, Awaitable[T]]) -> dict[K, T | DkvError]:
     """Await all ``works`` concurrently, even if some fail, and return each one's result or ``DkvError`` by its key."""
     ends: dict[K, T | DkvError] = {}
     for key, end in zip(works, await asyncio.gather(*works.values(), return_exceptions=True), strict=True):
@@ -74,7 +73,7 @@ async def outcomes(works: Mapping[K, Awaitable[T]]) -> dict[K, T | DkvError]:
     return ends
 
 
-def values(ends: Mapping[K, T | DkvError]) -> dict[K, T]:
+def values[K, T](ends: Mapping[K, T | DkvError]) -> dict[K, T]:
     """Return the results from a mapping made by ``outcomes``, or raise its first error if it has one."""
     for end in ends.values():
         if isinstance(end, DkvError):
@@ -82,5 +81,5 @@ def values(ends: Mapping[K, T | DkvError]) -> dict[K, T]:
     return successes(ends)
 
 
-def successes(ends: Mapping[K, T | DkvError]) -> dict[K, T]:
+def successes[K, T](ends: Mapping[K, T | DkvError]) -> dict[K, T]:
     return {key: end for key, end in ends.items() if not isinstance(end, DkvError)}

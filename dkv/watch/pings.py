@@ -7,11 +7,9 @@ busy node, whose watchers would then conclude that the node is dead.
 from __future__ import annotations
 
 from collections import OrderedDict
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from dkv.watch.watchers import BEAT_S, SLICE_WRITES
-
-W = TypeVar("W")
 
 PING_S: Final = 0.5
 """The interval of pings. The Python clients try another node when three are missing."""
@@ -29,7 +27,7 @@ On a busy node, sending all pings in batches of that size would take seconds.
 """
 
 
-class Pings(Generic[W]):
+class Pings[W]:
     """The watchers that get pings, in the order in which their next ping is due."""
 
     def __init__(self) -> None:

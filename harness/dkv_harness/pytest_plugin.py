@@ -86,7 +86,7 @@ def dkv_cluster_factory(tmp_path_factory: pytest.TempPathFactory, pytestconfig: 
 
 
 @pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> Generator[None, Any, None]:
+def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> Generator[None, Any]:
     """Add each cluster's faults and logs to the report of a failed test, unless the test's exception already shows
     them.
     """

@@ -5,9 +5,7 @@ from __future__ import annotations
 import asyncio
 import selectors
 from collections.abc import Coroutine
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
 class _Selector(selectors.SelectSelector):
@@ -36,7 +34,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         return self._virtual.waited_s
 
 
-def run(body: Coroutine[Any, Any, T]) -> T:
+def run[T](body: Coroutine[Any, Any, T]) -> T:
     """As ``asyncio.run``, in no time."""
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         return runner.run(body)

@@ -63,7 +63,7 @@ class DataDirectory:
     def commit(self) -> None:
         try:
             self.storage.commit()
-        except (Crash, DiskFull, FatalError):
+        except Crash, DiskFull, FatalError:
             self._undecided.append(self._twin())
             raise
         finally:

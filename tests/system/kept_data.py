@@ -41,9 +41,7 @@ runpy.run_module("dkv", run_name="__main__")
 
 
 def unpack(archive: Path, directory: Path) -> None:
-    """Python has no filters before 3.11.4, and warns without one from 3.12 on."""
     with tarfile.open(archive) as kept:
-        kept.extraction_filter = getattr(tarfile, "data_filter", None)
         kept.extractall(directory)
 
 

@@ -28,6 +28,7 @@ COMMITS = {
     "0.15.0": "96b1e09c36cf4e1a94ace7dfbd34ed4685ab7713",
     "0.16.0": "b26de4355a5b42e5181d5afc790798ecb9fe19fa",
     "0.17.0": "86bf8890f3dc60c0ee9ec544f55abcbd1b3b39eb",
+    "0.18.0": "e6a612c16924aab261ac14a48dd1919542202849",
 }
 """Version → commit. A second release with the same version has a suffix after ``+``, as a local version has."""
 _UNPACKED: dict[str, Path] = {}

@@ -13,7 +13,7 @@ import time
 import weakref
 
 MISSING = {
-    os: "fdatasync posix_fadvise posix_fallocate pidfd_open sched_getaffinity sched_setaffinity waitid O_DIRECT",
+    os: "fdatasync posix_fadvise posix_fallocate pidfd_open sched_getaffinity sched_setaffinity O_DIRECT",
     socket: "TCP_USER_TIMEOUT TCP_KEEPIDLE TCP_QUICKACK TCP_CORK",
     time: "CLOCK_BOOTTIME",
 }

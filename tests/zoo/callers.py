@@ -4,18 +4,11 @@ from __future__ import annotations
 
 from dkv.api.forwarding.failover import Failover
 from dkv.api.forwarding.repeats import Repeats
-from dkv.api.lane.protocol import Lane
 from dkv.api.routes.kv import KeyValueRoutes
 from dkv.api.routes.locks import LockRoutes
 from tests.zoo.mutant import Mutant, edit
 
 CALLERS = (
-    Mutant(
-        "closed-connection-handed-over",
-        "The lane hands aiohttp a connection whose client has hung up: an assertion fails inside aiohttp.",
-        (edit(Lane, "_become_full", ("if self._transport.is_closing():", "if False:")),),
-        faults="rough",
-    ),
     Mutant(
         "pause-counts-as-waited",
         "A grant's `waited` includes a pause of the leader that its `ttl` does not: it promises a lock that has "

@@ -212,7 +212,7 @@ def _rows(out: Path) -> list[Row]:
     """The budget's results so far, or none while their file is being written."""
     try:
         return msgspec.json.Decoder(Row).decode_lines((out / ROWS).read_bytes())
-    except (FileNotFoundError, msgspec.DecodeError):
+    except FileNotFoundError, msgspec.DecodeError:
         return []
 
 

@@ -244,15 +244,12 @@ def test_pipelined_commands_run_out_of_order_only_on_a_node_with_an_injected_bug
 @pytest.mark.parametrize(
     ("name", "check"),
     [
-        ("closed-connection-handed-over", "crashes"),
         ("resent-batch-reads-anew", "linearizability"),
         ("increment-counts-twice", "linearizability"),
     ],
 )
 def test_misbehaving_callers_expose_the_mutant_in_a_chaos_run(name: str, check: str, tmp_path: Path) -> None:
     """Each is found within seconds, which ends the run."""
-    if check == "crashes" and sys.version_info >= (3, 12):
-        pytest.skip("aiohttp starts its task at once from Python 3.12 on, before the connection is lost")
     options = ("--nodes", "1", "--time", "90", "--rate", "60", "--clients", "2", "--seed", "1", "--backups", "0")
     node = shlex.join([*NODE, "--mutant", name, "serve"])
     asked = ("--faults", "rough", "--workload", MUTANTS[name].workload, "--node-command", node)

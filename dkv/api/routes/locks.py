@@ -394,7 +394,7 @@ class LockRoutes:
         try:
             self._guard.renew_grant(exchange)
             exchange.grant.check_write(overlap.name)
-        except (Unauthorized, Forbidden):
+        except Unauthorized, Forbidden:
             await self._pass_on(overlap)
             raise
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final
 
 import msgspec
 
@@ -34,8 +34,6 @@ Both are low because every node decodes all tokens again when one changes, and s
 """
 
 _logger = logging.getLogger("dkv.api")
-
-R = TypeVar("R", bound=Rights)
 
 
 class NewToken(Rights, frozen=True):
@@ -160,7 +158,7 @@ def _name(exchange: Exchange) -> str:
     return name
 
 
-def _parse(body: bytes, kind: type[R]) -> R:
+def _parse[R: Rights](body: bytes, kind: type[R]) -> R:
     try:
         rights = msgspec.json.decode(body, type=kind)
     except ValueError as error:

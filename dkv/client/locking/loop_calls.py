@@ -48,7 +48,7 @@ class LoopCalls:
         try:
             self.loop.call_soon_threadsafe(begin)
             return ended.result(timeout_s)
-        except (CancelledError, RuntimeError, TimeoutError):  # The loop is ending, closed or blocked.
+        except CancelledError, RuntimeError, TimeoutError:  # The loop is ending, closed or blocked.
             begun.cancel()  # A loop that runs again much later must not send the call.
             raise UnknownOutcome("The event loop did not complete the renewal in time.") from None
 

@@ -16,14 +16,12 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 from weakref import WeakSet
 
 from dkv.client.mutexes import interruptible
 from dkv.client.waits import LEAST_S, is_outage
 from dkv.errors import DkvError, Outcome, Timeout
-
-T = TypeVar("T")
 
 IN_FLIGHT_MAX: Final = 128
 """The maximum number of releases of locks and ephemeral keys in flight. Each release of a lock needs a connection.
@@ -137,7 +135,7 @@ class ReleaseQueue:
             raise release.error
 
 
-def send(queue: ReleaseQueue, attempt: Callable[[float], T], timeout_s: float) -> T:
+def send[T](queue: ReleaseQueue, attempt: Callable[[float], T], timeout_s: float) -> T:
     """Wait until ``queue`` lets this release be sent, and then call the blocking ``attempt(timeout_s)``.
 
     ``attempt`` is called again for each retry.
@@ -163,7 +161,7 @@ def send(queue: ReleaseQueue, attempt: Callable[[float], T], timeout_s: float) -
         queue.leave(release)
 
 
-async def send_async(queue: ReleaseQueue, attempt: Callable[[float], Awaitable[T]], timeout_s: float) -> T:
+async def send_async[T](queue: ReleaseQueue, attempt: Callable[[float], Awaitable[T]], timeout_s: float) -> T:
     """Like ``send``, in an event loop.
 
     The timeout starts only in the event loop's next pass. Thousands of ``async with`` blocks may end in the same pass.

@@ -12,7 +12,7 @@ is consistent by itself, and needs no goal.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
@@ -31,7 +31,6 @@ from dkv.protocol.positions import entries_until
 if TYPE_CHECKING:
     import random
 
-T = TypeVar("T")
 
 Values = dict[str, str | bytes]
 

@@ -100,7 +100,7 @@ def number(name: str, value: object, what: str, most: float = math.inf) -> float
     if isinstance(value, (float, int, SupportsFloat)) and not isinstance(value, bool):
         try:
             converted = float(value)
-        except (OverflowError, ValueError):  # A huge int, or a signalling Decimal.
+        except OverflowError, ValueError:  # A huge int, or a signalling Decimal.
             converted = math.nan
         if 0 < converted <= most and converted < math.inf:
             return converted

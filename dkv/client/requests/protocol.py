@@ -9,15 +9,13 @@ from __future__ import annotations
 
 from base64 import b64decode
 from collections.abc import Callable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import urlsplit
 
 import msgspec
 
 from dkv.errors import BY_CODE, DkvError, InternalError, LeaderHint, NotLeader
 from dkv.protocol.error_body import parse_error
-
-T = TypeVar("T")
 
 REPLY_BYTES_MAX = 256 * 1024 * 1024
 """The size limit for a reply. It is enough for the largest legitimate reply, such as a hundred values of 1 MiB."""
@@ -146,7 +144,7 @@ _results = msgspec.json.Decoder(list[dict[str, Any]])
 _unread_results = msgspec.json.Decoder(list[msgspec.Raw])
 
 
-def parser(kind: type[T]) -> Callable[[Reply], T]:
+def parser[T](kind: type[T]) -> Callable[[Reply], T]:
     """Return the function that parses a reply as ``kind``, and raises ``Garbage``."""
     decode = msgspec.json.Decoder(kind).decode
 

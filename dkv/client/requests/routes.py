@@ -109,7 +109,7 @@ class Routes:
         """
         try:
             table = msgspec.json.decode(body, type=_Table)
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             return
         leaders = {group.id: group.leader for group in table.groups if group.leader is not None}
         self._version, self._source, self._is_stale = table.version, None, len(leaders) < len(table.groups)

@@ -13,7 +13,7 @@ from base64 import b64decode
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeVar
 from urllib.parse import urlencode
 
 import msgspec
@@ -143,7 +143,7 @@ def _query(**parameters: str | int) -> str:
         raise BadArgument("The prefix is not valid Unicode (it has a lone surrogate); nothing was sent.") from error
 
 
-class Paging(Generic[T]):
+class Paging[T]:
     """The progress of a scan: it builds the request for each page, and takes in the reply.
 
     In a snapshot scan, ``node`` is the node that keeps the snapshot; otherwise it is None. ``token`` is the position

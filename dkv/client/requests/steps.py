@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from enum import StrEnum
-from typing import Generic, TypeVar
+from typing import TypeVar
 
 import msgspec
 
@@ -121,7 +121,7 @@ class Wait(msgspec.Struct, frozen=True):
     wake_s: float = math.inf
 
 
-class Done(msgspec.Struct, Generic[T], frozen=True):
+class Done[T](msgspec.Struct, frozen=True):
     """The successful end of a call. ``index`` is the answering node's applied index, or 0 if it did not say."""
 
     value: T

@@ -7,13 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from dkv.client.requests.arguments import Duration
 from dkv.client.requests.protocol import Answer
 from dkv.errors import BadArgument
-
-R = TypeVar("R")
 
 Command = Mapping[str, Any]
 
@@ -60,7 +58,7 @@ class TxnResult:
 
 
 @dataclass(frozen=True, slots=True)
-class Txn(Generic[R]):
+class Txn[R]:
     """An atomic transaction. A client's ``txn()`` begins one, and ``commit()`` sends it.
 
     >>> done = (  # doctest: +SKIP

@@ -14,7 +14,7 @@ import ssl
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Hashable
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from dkv.client.transport.lookups import Addresses
 
@@ -55,10 +55,7 @@ class Handshake(ABC):
         """Close the connection, unless an attempt has taken it over. Idempotent."""
 
 
-H = TypeVar("H", bound=Handshake)
-
-
-class Unfinished(Generic[H]):
+class Unfinished[H: Handshake]:
     """The unfinished handshakes of one client. ``is_direct`` returns whether no load balancer is in the way."""
 
     def __init__(self, is_direct: Callable[[], bool] = lambda: False, *, kept_max: int = KEPT_MAX) -> None:

@@ -1,13 +1,13 @@
 # From the root of the checkout: docker build -f dkv/docs/deploy/Dockerfile -t dkv:local .
 # The first stage has a C compiler, which the image itself does not need.
-FROM python:3.11 AS build
+FROM python:3.15 AS build
 WORKDIR /source
 COPY pyproject.toml README.md ./
 COPY dkv dkv
 COPY harness harness
 RUN python -m venv /opt/dkv && /opt/dkv/bin/pip install --no-cache-dir .
 
-FROM python:3.11-slim
+FROM python:3.15-slim
 COPY --from=build /opt/dkv /opt/dkv
 RUN install -d -o 7400 -g 7400 /var/lib/dkv
 USER 7400:7400

@@ -120,7 +120,7 @@ def key_from_text(text: str) -> bytes:
     """Decode a key from base64, as ``serf keygen`` prints it. Raises ``KeyringError``."""
     try:
         key = base64.b64decode(text, validate=True)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         raise KeyringError("a key must be 16, 24 or 32 bytes in base64") from None
     if len(key) not in KEY_BYTES:
         raise KeyringError("key size must be 16, 24 or 32 bytes")

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from random import Random
-from typing import TypeVar
 
 import msgspec
 
@@ -21,9 +20,6 @@ from dkv_harness.results.plots import Chart, Curves, Forest, Line, Point, RatioR
 from dkv_harness.results.recording import Recording
 from dkv_harness.results.statistics import Interval, of_median, spread
 from dkv_harness.results.wording import OURS, number
-
-T = TypeVar("T")
-
 
 Systems = Mapping[str, Sequence[Sample]]
 
@@ -142,7 +138,7 @@ def _by_connections(cells: Cells) -> Iterator[Curves]:
         )
 
 
-def _lines(of: Mapping[int, Mapping[str, Sequence[T]]], quantity: Callable[[T], float]) -> tuple[Line, ...]:
+def _lines[T](of: Mapping[int, Mapping[str, Sequence[T]]], quantity: Callable[[T], float]) -> tuple[Line, ...]:
     systems = sorted({system for those in of.values() for system in those}, key=wording.order)
     return tuple(
         Line(

@@ -13,7 +13,7 @@ import resource
 import subprocess
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 import uvloop
@@ -29,9 +29,6 @@ It needs that time to start, connect, await the last replies and write its resul
 """
 
 NAME = "the load generator"
-
-Job = TypeVar("Job")
-Result = TypeVar("Result")
 
 
 class LoadResult(msgspec.Struct, frozen=True, kw_only=True):
@@ -53,7 +50,7 @@ class LoadResult(msgspec.Struct, frozen=True, kw_only=True):
     late: str = ""
 
 
-async def run(generate: Callable[[Job, Parent], None], job: Job, duration_s: float) -> LoadResult:
+async def run[Job](generate: Callable[[Job, Parent], None], job: Job, duration_s: float) -> LoadResult:
     """Run the load generator ``generate`` in a new process, and return its result. Raises HarnessError.
 
     ``generate`` must send the result by calling ``report``.
@@ -61,7 +58,9 @@ async def run(generate: Callable[[Job, Parent], None], job: Job, duration_s: flo
     return await run_for(LoadResult, generate, job, duration_s)
 
 
-async def run_for(kind: type[Result], generate: Callable[[Job, Parent], None], job: Job, duration_s: float) -> Result:
+async def run_for[Result, Job](
+    kind: type[Result], generate: Callable[[Job, Parent], None], job: Job, duration_s: float
+) -> Result:
     """Like ``run``, for a generator whose result has the type ``kind``."""
     child = ChildProcess(NAME, generate, job, start_s=duration_s + SLACK_S, is_quiet=True)
     try:

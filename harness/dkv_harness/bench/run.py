@@ -91,7 +91,7 @@ async def _measure_beside(
             beside = group.create_task(measure(contender, leader, other, rng, duration_s + 2 * BESIDE_MARGIN_S))
             await asyncio.sleep(BESIDE_MARGIN_S)
             measured = await measure(contender, leader, cell, rng, duration_s, connections)
-    except ExceptionGroup as errors:  # Before Python 3.11.4, ``except*`` wraps what it raises in a new group.
+    except ExceptionGroup as errors:
         raise errors.exceptions[0] from None
     return replace(measured, beside=beside.result().counted)
 

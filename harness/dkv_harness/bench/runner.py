@@ -169,7 +169,7 @@ class Runner:
         self.progress.say(sentence)
 
 
-def in_turn(all_of_them: Sequence[Item], number: int) -> list[Item]:
+def in_turn[Item](all_of_them: Sequence[Item], number: int) -> list[Item]:
     """Return the items rotated by the round ``number``, so that a different one is first in each round."""
     first = number % len(all_of_them) if all_of_them else 0
     return [*all_of_them[first:], *all_of_them[:first]]

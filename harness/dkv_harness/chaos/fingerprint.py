@@ -67,7 +67,7 @@ def has_same_programs(run: Path) -> bool:
     try:
         noted = json.loads((run / PROGRAMS).read_bytes())
         return all(_digest(name).hex() == digest for name, digest in noted.items())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
 
 

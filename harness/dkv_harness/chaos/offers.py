@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import fields, replace
-from typing import Any, TypeVar
+from typing import Any
 
 from dkv_harness.chaos import idle_phase, liveness
 from dkv_harness.chaos.coverage import Scope
@@ -24,8 +24,6 @@ from dkv_harness.faults.plan.workloads import OWNERS
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Adapter
 from dkv_harness.systems.supervised.adapted import CLOCKS
-
-T = TypeVar("T")
 
 ROUGH = "rough"
 """The word in ``--faults`` that enables *rough callers*: clients that use plain HTTP and abort their connections.
@@ -185,7 +183,7 @@ def _sizes(options: Mapping[str, Any], adapter: type[Adapter] | None) -> list[Si
     return [Size(nodes, layout) for nodes in counts for layout in layouts]
 
 
-def _accepted(choices: Iterable[T], check: Callable[[T], object]) -> list[T]:
+def _accepted[T](choices: Iterable[T], check: Callable[[T], object]) -> list[T]:
     """Return the choices for which ``check`` raises no UsageError. If there are none, raise the last error."""
     accepted = []
     refusals = []

@@ -7,12 +7,9 @@ that only tries removing each chunk, and never keeping a chunk alone.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-def minimize(items: Sequence[T], suffice: Callable[[Sequence[T]], bool]) -> list[T]:
+def minimize[T](items: Sequence[T], suffice: Callable[[Sequence[T]], bool]) -> list[T]:
     """Return a small sublist of ``items`` for which ``suffice`` still returns True.
 
     It tries to remove halves, then quarters, and finally single items.

@@ -112,7 +112,7 @@ def up(view: View, run_dir: RunDir, count: int | None, detach: bool, force: bool
             serving, dropped = cluster.dropping_removed(lambda _: startup.wait_serving(cluster, supervisor, began))
         plan = replace(plan, roster=run_dir.load() or plan.roster)
         _present(view, run_dir, plan, serving, detach, [*dropped, *not_done])
-    except (HarnessError, OSError, KeyboardInterrupt):
+    except HarnessError, OSError, KeyboardInterrupt:
         startup.give_up(supervisor, GRACE_S)
         raise
     if not detach:

@@ -115,7 +115,7 @@ def _signal_number(text: str) -> int:
         if text.isdigit():
             return int(signal.Signals(int(text)))
         return int(signal.Signals[f"SIG{text.upper().removeprefix('SIG')}"])
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         raise UsageError(f"{text!r} is not a signal: write KILL, TERM, STOP, … or a number") from None
 
 

@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
 from dkv.notation import quoted
 from dkv_harness.cluster.configuration.conditions import parse_cpu, parse_delay
 from dkv_harness.cluster.configuration.ports import OFFSET_MAX
-
-Command = TypeVar("Command", bound=Callable[..., None])
 
 port_offset_option = click.option(
     "--port-offset",
@@ -94,7 +92,7 @@ _NODE_OPTIONS = (
 """The click options that configure dkv's nodes: one for each entry of ``cluster.configuration.spec.SWITCHES``."""
 
 
-def node_options(command: Command) -> Command:
+def node_options[Command: Callable[..., None]](command: Command) -> Command:
     """A decorator that adds the options that configure dkv's nodes, such as ``--tls``, to a click command."""
     for option in reversed(_NODE_OPTIONS):
         command = option(command)

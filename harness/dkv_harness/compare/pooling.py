@@ -6,14 +6,11 @@ import math
 from collections.abc import Sequence
 from dataclasses import replace
 from statistics import median
-from typing import TypeVar
 
 import msgspec
 
 from dkv_harness.results.measurements import CPU_MODEL
 from dkv_harness.results.recording import Recording
-
-Item = TypeVar("Item")
 
 
 def joined(runs: Sequence[Recording]) -> Recording:
@@ -55,7 +52,7 @@ def thinned(run: Recording, stretches_max: int) -> Recording:
     return replace(run, samples=tuple(_evenly(run.samples, stretches_max)), results=tuple(results))
 
 
-def _evenly(items: Sequence[Item], count_max: int) -> list[Item]:
+def _evenly[Item](items: Sequence[Item], count_max: int) -> list[Item]:
     """Return at most ``count_max`` items, in their order.
 
     The golden ratio spreads the choice evenly without a period. Every tenth item would be the same second of each

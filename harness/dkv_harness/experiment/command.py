@@ -6,7 +6,7 @@ import asyncio
 import json
 from collections.abc import Coroutine, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 import uvloop
@@ -21,10 +21,8 @@ from dkv_harness.runtime.terminal import clean
 
 STYLE = {Validity.VALID: "bold green", Validity.INVALID: "bold red", Validity.UNKNOWN: "bold yellow"}
 
-T = TypeVar("T")
 
-
-def run_to_end(work: Coroutine[Any, Any, T]) -> T:
+def run_to_end[T](work: Coroutine[Any, Any, T]) -> T:
     """Run ``work`` on a new event loop. A failure is raised without the exception groups that wrap it."""
 
     async def main() -> T:

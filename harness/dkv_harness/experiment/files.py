@@ -9,7 +9,7 @@ import platform
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -34,8 +34,6 @@ NODES = "nodes.jsonl"
 VERDICT = "verdict.json"
 CLUSTER = "cluster"
 LOGS = "logs.jsonl"
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -191,7 +189,7 @@ def _flat(manifest: Manifest) -> dict[str, Any]:
     return own | manifest.cluster.recorded
 
 
-def _document(path: Path, kind: type[T]) -> T | None:
+def _document[T](path: Path, kind: type[T]) -> T | None:
     """Decode a JSON file in any supported encoding. None if it is missing; raises UsageError if it is malformed."""
     try:
         return msgspec.json.decode(clean(path.read_bytes()), type=kind, strict=False)

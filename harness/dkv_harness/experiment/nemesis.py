@@ -167,7 +167,7 @@ class Nemesis:
             self.world.claims |= dict.fromkeys(nodes, fault.number)
         try:
             return await life.inject(nodes, kind.inject(self.world, fault, nodes, rng))
-        except (HarnessError, NotImplementedError):
+        except HarnessError, NotImplementedError:
             # Heal it anyway: the fault may have been injected in part, or may still take effect.
             await self._heal(life, kind, fault, Injection(nodes, at_s=self.world.clock()))
             return None

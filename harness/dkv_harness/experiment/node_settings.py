@@ -57,7 +57,7 @@ def accepts_small_limits(node_command: str) -> bool:
         words = [*words_of(command), "--id", "probe", "--data-dir", str(Path(folder, CONFIGURATION))]
         try:
             refusal = subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, timeout=PROBE_S)
-        except (OSError, subprocess.TimeoutExpired):
+        except OSError, subprocess.TimeoutExpired:
             return False  # The cluster's start fails in the same way, and reports why.
     output = refusal.stderr + refusal.stdout
     accepts = NEWEST_LIMIT.encode() in output

@@ -10,11 +10,8 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from functools import reduce
-from typing import TypeVar
 
 from dkv_harness.interfaces import CLIENTS, Link, Network, Shape
-
-K = TypeVar("K")
 
 
 def combine(first: Shape, second: Shape) -> Shape:
@@ -31,7 +28,7 @@ def combine(first: Shape, second: Shape) -> Shape:
     )
 
 
-def overlaid(first: Mapping[K, Shape], second: Mapping[K, Shape]) -> dict[K, Shape]:
+def overlaid[K](first: Mapping[K, Shape], second: Mapping[K, Shape]) -> dict[K, Shape]:
     """Merge two mappings whose values are link degradations (``Shape``: delay, loss and so on).
 
     The keys are links or message types. If a key is in both mappings, its two degradations are combined.

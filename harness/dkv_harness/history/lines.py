@@ -12,14 +12,12 @@ from collections.abc import Iterator, Sequence
 from itertools import chain
 from math import inf
 from operator import attrgetter, le
-from typing import TypeVar, overload
+from typing import overload
 
 import msgspec
 
 from dkv_harness.history.events import Event
 from dkv_harness.history.operations import HistoryError
-
-T = TypeVar("T")
 
 EVENTS = msgspec.json.Decoder(Event, strict=False)  # Not strict: spreadsheets and scripts turn numbers into strings.
 BLOCK_CHARACTERS = 64 * 1024
@@ -31,7 +29,7 @@ def end_of_line(text: str, place: int) -> int:
     return text.find("\n", place) + 1 or len(text)
 
 
-def records(decoder: msgspec.json.Decoder[T], text: str, start: int, end: int) -> list[T]:
+def records[T](decoder: msgspec.json.Decoder[T], text: str, start: int, end: int) -> list[T]:
     """Decode each line between two positions. Skips empty lines and an incomplete last one. Raises HistoryError."""
     block = text[start:end]
     try:

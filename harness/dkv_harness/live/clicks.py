@@ -143,5 +143,5 @@ async def _run_command(run_dir: RunDir, command: Command, show: Callable[[str], 
     try:
         answer = json.loads(last)
         return Result(answer["ok"], tuple(answer["done"] if answer["ok"] else [answer["error"]]))
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return Result(False, (f"the command ended with exit code {process.returncode} and said nothing",))

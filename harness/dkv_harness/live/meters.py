@@ -11,11 +11,9 @@ from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
-from typing import TypeVar
 
 import msgspec
 
-Key = TypeVar("Key")
 Buckets = Mapping[float, float]
 """A cumulative histogram: for each upper bound in seconds, the number of durations at or below it."""
 
@@ -130,7 +128,7 @@ def traffic(before: Mapping[str, Meters], after: Mapping[str, Meters]) -> Traffi
     return Traffic(_pace(commits_per_s, commits), _routes(rates, durations))
 
 
-def grown(before: Mapping[Key, float], after: Mapping[Key, float]) -> dict[Key, float]:
+def grown[Key](before: Mapping[Key, float], after: Mapping[Key, float]) -> dict[Key, float]:
     """Return by how much each counter went up.
 
     If any went down, the process was restarted, and all are taken to have begun at zero.

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from itertools import pairwise
-from typing import TypeVar
 
 import msgspec
 
@@ -148,9 +147,6 @@ class Gap(msgspec.Struct, frozen=True):
     is_partial: bool = False
 
 
-Timed = TypeVar("Timed", Period, Leadership, Gap)
-
-
 def hang_between(before: Poll | None, after: Poll) -> Period | None:
     """Return the time between two successive polls if the monitor hung in it. Nothing is known about that time."""
     if before is None or after.at_s - before.at_s <= POLL_INTERVAL_S_MAX:
@@ -162,7 +158,7 @@ def overlaps(since_s: float, until_s: float, period: Period) -> bool:
     return since_s < period.until_s and until_s > period.since_s
 
 
-def observed_parts(period: Timed, hangs: Iterable[Period]) -> list[Timed]:
+def observed_parts[Timed: (Period, Leadership, Gap)](period: Timed, hangs: Iterable[Period]) -> list[Timed]:
     """Return what remains of a period without the times in which the monitor hung."""
     parts = [period]
     for hang in hangs:

@@ -189,7 +189,7 @@ def readable(text: str, node: str) -> str:
     """
     try:
         fields = json.loads(text) if text.startswith("{") else {}
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return text
     words = [fields.pop(name) for name in _LEADING if isinstance(fields.get(name), str)]
     if not words:

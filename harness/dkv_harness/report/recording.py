@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -26,8 +26,6 @@ HISTORY = "history.jsonl"
 FILES = ("manifest.json", HISTORY, "faults.jsonl", "nodes.jsonl", "logs.jsonl", "verdict.json")
 """The files of a run's directory that are read."""
 UNJUDGED = "No verdict was written: the run ended before it was judged, so nothing is known."
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,15 +101,15 @@ def _lines(name: str, files: Mapping[str, bytes]) -> list[bytes]:
     return files.get(name, b"").split(b"\n")[:-1]
 
 
-def _records(name: str, files: Mapping[str, bytes], kind: type[T]) -> list[T]:
+def _records[T](name: str, files: Mapping[str, bytes], kind: type[T]) -> list[T]:
     return [_decode(line, kind, name, number) for number, line in enumerate(_lines(name, files), 1)]
 
 
-def _document(name: str, files: Mapping[str, bytes], kind: type[T]) -> T | None:
+def _document[T](name: str, files: Mapping[str, bytes], kind: type[T]) -> T | None:
     return _decode(files[name], kind, name, 1) if files.get(name) else None
 
 
-def _decode(data: bytes, kind: type[T], name: str, line: int) -> T:
+def _decode[T](data: bytes, kind: type[T], name: str, line: int) -> T:
     try:
         return msgspec.json.decode(data, type=kind, strict=False)
     except msgspec.DecodeError as error:

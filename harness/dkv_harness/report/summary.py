@@ -217,7 +217,7 @@ def story(check: Check) -> tuple[Operation, ...]:
     """
     try:
         return tuple(sorted(map(_operation, check.operations), key=lambda operation: operation.invoke_s))
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         return ()
 
 

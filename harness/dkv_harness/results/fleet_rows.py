@@ -4,9 +4,6 @@ Their request method, ``FLEET``, distinguishes these rows from a locustfile's ow
 """
 
 from collections.abc import Mapping
-from typing import TypeVar
-
-Key = TypeVar("Key")
 
 METHOD = "FLEET"
 FLAG = "flag"
@@ -28,7 +25,7 @@ These times count neither as a stall nor towards the overall request latency.
 """
 
 
-def stall_ms(stalls_ms: Mapping[Key, float], key: Key, name_in_fleet: str) -> float | None:
+def stall_ms[Key](stalls_ms: Mapping[Key, float], key: Key, name_in_fleet: str) -> float | None:
     """Return one of an event's stalls, or None if it was not measured. A fleet that lost nothing stalled for 0 ms.
 
     ``name_in_fleet`` is the name of the fleet's row that ``key`` stands for, or "" if the row is not a fleet's.

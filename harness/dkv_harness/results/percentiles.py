@@ -9,9 +9,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
-from typing import TypeVar
-
-Time = TypeVar("Time", int, float)
 
 
 def rank(count: int, per_cent: float) -> int:
@@ -22,7 +19,9 @@ def rank(count: int, per_cent: float) -> int:
     return max(1, math.ceil(round(count * per_cent / 100, 6)))
 
 
-def percentile(per_cent: float, answers: Mapping[Time, int], waits: Mapping[Time, int] | None = None) -> Time | None:
+def percentile[Time: (int, float)](
+    per_cent: float, answers: Mapping[Time, int], waits: Mapping[Time, int] | None = None
+) -> Time | None:
     """Return the least time within which ``per_cent`` of the requests were answered; None if none was answered.
 
     ``answers`` and ``waits`` map a time to its number of requests.
@@ -38,7 +37,7 @@ def percentile(per_cent: float, answers: Mapping[Time, int], waits: Mapping[Time
     return None
 
 
-def mean(answers: Mapping[Time, int], waits: Mapping[Time, int]) -> float | None:
+def mean[Time: (int, float)](answers: Mapping[Time, int], waits: Mapping[Time, int]) -> float | None:
     """Return the mean latency, or None if no request was answered.
 
     ``answers`` maps each latency to its number of requests. ``waits`` does the same for the times of failed or

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -60,8 +60,6 @@ EVENT_ROWS = "event-rows.jsonl"
 RESULT = "result.json"
 STEPS = "steps.jsonl"
 """The file that lists the steps of ``--dkv-find-limit``. Each step is appended when it ends."""
-
-Line = TypeVar("Line")
 
 
 @dataclass(frozen=True, slots=True)
@@ -202,7 +200,7 @@ class NewSteps:
         return lines(data, SearchStep)
 
 
-def lines(data: bytes, kind: type[Line]) -> tuple[Line, ...]:
+def lines[Line](data: bytes, kind: type[Line]) -> tuple[Line, ...]:
     """Decode JSON lines. An unfinished last line is left out."""
     whole = data[: data.rfind(b"\n") + 1]
     decoder = msgspec.json.Decoder(kind)

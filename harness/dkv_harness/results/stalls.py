@@ -22,7 +22,6 @@ import math
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
 
 from dkv_harness.results.fleet_rows import NO_WAIT
 from dkv_harness.results.request_log import Request, Route
@@ -33,10 +32,6 @@ RARE_S = 0.5
 The value is half of a typical required limit on stalls. For rare requests, the time until the next success mostly
 reflects when users send, and not how long the system was down.
 """
-
-
-Owner = TypeVar("Owner")
-"""The object to which the caller attributes a stall, such as a row of the table of events."""
 
 
 def stalls_s(ordered: Sequence[Request]) -> list[float]:
@@ -54,7 +49,7 @@ def stalls_s(ordered: Sequence[Request]) -> list[float]:
 
 
 @dataclass(slots=True)
-class _Outage(Generic[Owner]):
+class _Outage[Owner]:
     """A series of failed requests with no success between them, within one route or among all reads or all writes."""
 
     began_s: float
@@ -89,7 +84,7 @@ class _Outage(Generic[Owner]):
 
 
 @dataclass(slots=True)
-class _Group(Generic[Owner]):
+class _Group[Owner]:
     """The requests of one route, or all reads, or all writes."""
 
     is_route: bool
@@ -102,7 +97,7 @@ class _Group(Generic[Owner]):
     """
 
 
-class Outages(Generic[Owner]):
+class Outages[Owner]:
     """Finds the outages (series of failures with no success between them) among requests, without storing the requests.
 
     Requests must be added in the order of their scheduled start, each with an *owner* such as a row of the table of

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from random import Random
 from statistics import fmean, median, stdev
-from typing import Any, TypeVar
+from typing import Any
 
 from dkv_harness.report.statistics import percentile
 from dkv_harness.results import percentiles
@@ -176,8 +176,6 @@ def ratios(paired: Sequence[Pair]) -> Spread | None:
 # which is 94 % for five rounds and 75 % for three.
 
 
-Item = TypeVar("Item")
-
 LEVEL = 0.95
 RESAMPLES = 2_000
 """The number of bootstrap resamples for a confidence interval.
@@ -266,7 +264,7 @@ def of_ratio_of_medians(
     )
 
 
-def of_ratio_of_wholes(
+def of_ratio_of_wholes[Item](
     numerators: Sequence[Item], denominators: Sequence[Item], of: Callable[[Sequence[Item]], float], rng: Random
 ) -> Interval:
     """Return a bootstrap confidence interval for ``of(numerators) / of(denominators)``.
@@ -280,7 +278,7 @@ def of_ratio_of_wholes(
     )
 
 
-def _resample(items: Sequence[Item], rng: Random) -> list[Item]:
+def _resample[Item](items: Sequence[Item], rng: Random) -> list[Item]:
     assert items, "a bootstrap of nothing"
     return rng.choices(items, k=len(items))
 

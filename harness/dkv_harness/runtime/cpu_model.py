@@ -17,7 +17,7 @@ def of_this_machine() -> str:
         return in_cpuinfo(description)
     try:
         return subprocess.run(SYSCTL, capture_output=True, text=True, timeout=SYSCTL_S, check=False).stdout.strip()
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return ""
 
 

@@ -103,20 +103,13 @@ def open_process(pid: int) -> int | None:
         return os.pidfd_open(pid)
     except ProcessLookupError:
         raise
-    except (AttributeError, OSError):
+    except AttributeError, OSError:
         return None
 
 
 def has_ended(child_pid: int) -> bool:
     """Whether this child has ended. It is not reaped, so its pid cannot be reused."""
-    if hasattr(os, "waitid"):  # on macOS from Python 3.13 on
-        return os.waitid(os.P_PID, child_pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
-    import psutil
-
-    try:
-        return bool(psutil.Process(child_pid).status() == psutil.STATUS_ZOMBIE)
-    except psutil.NoSuchProcess:
-        return True
+    return os.waitid(os.P_PID, child_pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
 
 
 def process_cpu_s(pid: int) -> float:

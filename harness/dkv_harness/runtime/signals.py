@@ -12,12 +12,11 @@ import sys
 import time
 from collections.abc import Callable, Coroutine
 from types import FrameType, TracebackType
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     import asyncio
 
-T = TypeVar("T")
 
 ECHO_S = 1.0
 """A signal this soon after the previous one is ignored, because `timeout` and a closing terminal each send two."""
@@ -55,7 +54,7 @@ def _interrupt(number: int, frame: FrameType | None) -> None:
     _cancel()
 
 
-def run(work: Coroutine[Any, Any, T], loop_factory: Callable[[], asyncio.AbstractEventLoop] | None = None) -> T:
+def run[T](work: Coroutine[Any, Any, T], loop_factory: Callable[[], asyncio.AbstractEventLoop] | None = None) -> T:
     """Run ``work`` on a new loop, as ``asyncio.run`` does. Raises KeyboardInterrupt if a signal ended it."""
     import asyncio  # Most commands have no loop, and this import would be a fifth of their start.
 

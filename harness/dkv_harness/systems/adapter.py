@@ -174,7 +174,7 @@ class Connection(ABC, AdapterCode):
         """Start a transaction. The connection does nothing else until that has ended."""
         raise NotImplementedError(f"{type(self).__name__} has no begin: take transaction out of `operations`")
 
-    def watch(self, prefix: str, after: int) -> AsyncGenerator[Change, None]:
+    def watch(self, prefix: str, after: int) -> AsyncGenerator[Change]:
         """Yield, in order, every change under ``prefix`` whose revision is greater than ``after``.
 
         If ``after`` is 0, start with the first change. Implement this method as an async generator. No other operation

@@ -75,7 +75,7 @@ class HttpConnection(TcpConnection):
 
     async def json_lines(
         self, method: str, path: str, document: Any = None, headers: dict[str, str] | None = None
-    ) -> AsyncGenerator[Any, None]:
+    ) -> AsyncGenerator[Any]:
         """Send a request, and yield one JSON document for each line of the streamed reply.
 
         The request uses HTTP/1.0, so that the reply is not chunked. The connection cannot be used afterwards. Raises

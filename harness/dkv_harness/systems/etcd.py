@@ -149,7 +149,7 @@ class EtcdConnection(HttpConnection):
     async def begin(self) -> Transaction:
         return EtcdTransaction(self)
 
-    async def watch(self, prefix: str, after: int) -> AsyncGenerator[Change, None]:
+    async def watch(self, prefix: str, after: int) -> AsyncGenerator[Change]:
         request = watch_request(prefix, after)
         async with aclosing(self.json_lines("POST", "/v3/watch", request, REQUIRE_LEADER)) as replies:
             async for reply in replies:

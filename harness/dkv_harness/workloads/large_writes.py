@@ -26,7 +26,7 @@ async def press(client: Callable[[float], Client], writes: int, size_bytes: int)
         one = client(TIMEOUT_S)
         try:
             await one.write(KEY, f"{number}".ljust(size_bytes, "."))
-        except (NotApplied, Unknown):
+        except NotApplied, Unknown:
             pass  # Expected if the node is cut off.
         finally:
             await one.close()

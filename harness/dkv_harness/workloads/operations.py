@@ -183,7 +183,7 @@ async def _cas(client: Client, key: str, expected: Version, value: str, known: K
 async def _seen(client: Client, key: str, otherwise: Version) -> Version:
     try:
         return await client.read(key)
-    except (NotApplied, Unknown):
+    except NotApplied, Unknown:
         return otherwise
 
 

@@ -90,7 +90,7 @@ class Watchers(SideClient):
             try:
                 await client.write(LAST_KEY, "done")
                 break
-            except (NotApplied, Unknown):
+            except NotApplied, Unknown:
                 await asyncio.sleep(POLL_S)
         await asyncio.wait(self._tasks, timeout=max(give_up - self._clock(), POLL_S))
         late = [each for each, task in zip(self._watchers, self._tasks, strict=True) if not task.done()]

@@ -28,7 +28,7 @@ jobs:
           submodules: true
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.12"
+          python-version: "3.15"
       - name: Install the testbed, and allow the namespaces that partitions need
         run: |
           sudo apt-get update -qq

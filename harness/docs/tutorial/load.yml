@@ -31,7 +31,7 @@ jobs:
           submodules: true
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.12"
+          python-version: "3.15"
       - run: pip install "${DKV}[load]"
       - name: Restore the earlier runs
         id: restore

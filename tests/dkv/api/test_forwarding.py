@@ -29,7 +29,7 @@ async def stranger(script: Any) -> AsyncIterator[tuple[str, list[bytes]]]:
                 seen.append(head)
                 if not await script(writer, len(seen)):
                     break
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             pass
         finally:
             writer.close()

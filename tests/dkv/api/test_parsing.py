@@ -29,7 +29,7 @@ def test_any_request_body_is_either_parsed_into_valid_commands_or_refused(body: 
     try:
         parsed = plans.parse_commands(body)
         commands = [plans.to_command(each, "id") for each in (parsed if isinstance(parsed, list) else [parsed])]
-    except (BadRequest, TooLarge):
+    except BadRequest, TooLarge:
         return
     for command in commands:
         validate(command)

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import gc
-import sys
-
 import pytest
 
 from dkv.errors import FatalError
@@ -256,15 +253,3 @@ def test_size_bytes_tracks_the_current_size_of_the_rows() -> None:
     assert 1001 < machine.size_bytes < 1030
     apply(machine, set_("k", "y"))
     assert 2 < machine.size_bytes < 30
-
-
-@pytest.mark.skipif(sys.version_info >= (3, 14), reason="CPython 3.14 tracks every dict")
-def test_tables_are_invisible_to_the_cyclic_collector() -> None:
-    machine = KeyValue()
-    apply(machine, *(set_(f"k{number}", ttl_ms=number % 2) for number in range(2000)))
-    frozen = machine.freeze()
-    apply(machine, *(set_(f"k{number}", "new") for number in range(2000)))
-    tables = machine._rows._tables
-    assert sum(map(len, tables)) == 2000
-    assert not any(map(gc.is_tracked, tables))
-    assert not any(map(gc.is_tracked, KeyValue.load(frozen)._rows._tables))

@@ -21,7 +21,7 @@ PATIENCE_S = 30.0
 class Node:
     """A ``Peers`` and its events: ("up", node), ("down", node, reset), ("inbound lost", node)."""
 
-    def __init__(self, net: "Net", me: str, cluster: str, secret: bytes | None, **more: Any) -> None:
+    def __init__(self, net: Net, me: str, cluster: str, secret: bytes | None, **more: Any) -> None:
         self.me = me
         self.events: list[tuple[object, ...]] = []
         self.frames: list[tuple[str, int, bytes]] = []
@@ -111,7 +111,7 @@ class Caller:
         self.reader, self.writer = reader, writer
 
     @classmethod
-    async def connect(cls, to: Node) -> "Caller":
+    async def connect(cls, to: Node) -> Caller:
         return cls(*await asyncio.open_connection(*to.host_port))
 
     async def shake_hands(self, me: str, to: Node, cluster: str = "c1", secret: bytes | None = b"secret") -> None:

@@ -38,20 +38,7 @@ def clients(ca):
     return [tls_for([], ca), Credentials(ca=ca).context()]
 
 
-@pytest.fixture(params=["before 3.13", "from 3.13 on"])
-def python(request, monkeypatch):
-    """The default contexts of each Python, whichever runs the test."""
-    create, flags = ssl.create_default_context, ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN
-
-    def default(**arguments):
-        context = create(**arguments)
-        context.verify_flags = context.verify_flags & ~flags | (flags if request.param == "from 3.13 on" else 0)
-        return context
-
-    monkeypatch.setattr(ssl, "create_default_context", default)
-
-
-def test_trusting_an_intermediate_ca_does_not_trust_its_sibling_cas(tmp_path, python):
+def test_trusting_an_intermediate_ca_does_not_trust_its_sibling_cas(tmp_path):
     root = Foreign("root")
     ours, theirs = Foreign("ours", root), Foreign("theirs", root)
     stranger = node(tmp_path, [theirs.leaf("n1"), theirs], [root]).contexts
@@ -64,7 +51,7 @@ def test_trusting_an_intermediate_ca_does_not_trust_its_sibling_cas(tmp_path, py
         connect(stranger.dialling, own.accepting)
 
 
-def test_a_ca_without_key_usage_or_key_identifiers_is_trusted(tmp_path, python):
+def test_a_ca_without_key_usage_or_key_identifiers_is_trusted(tmp_path):
     root = Foreign("root", is_bare=True)
     own = node(tmp_path, [root.leaf("n1")], [root]).contexts
     for client in clients(tmp_path / "ca.pem"):

@@ -80,7 +80,7 @@ class MemoryConnection(Connection):
     async def begin(self) -> Transaction:
         return MemoryTransaction(self._store)
 
-    async def watch(self, prefix: str, after: int) -> AsyncGenerator[Change, None]:
+    async def watch(self, prefix: str, after: int) -> AsyncGenerator[Change]:
         """It breaks off after some changes."""
         log, bugs = self._store.log, self._store.bugs
         first = after + 1 + (after > 0) * (("resumes late" in bugs) - ("resumes early" in bugs))

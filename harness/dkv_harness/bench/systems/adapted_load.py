@@ -87,7 +87,7 @@ async def _work(job: Job) -> LoadResult:
                 else:
                     await client.write(request.path, request.body.decode())
                 latencies_us[int((time.monotonic() - sent_s) * 1e6)] += 1
-            except (NotApplied, Unknown):
+            except NotApplied, Unknown:
                 failed += 1
         await client.close()
 

@@ -33,14 +33,14 @@ class ZooKeeperNodes(AdaptedNodes):
         """Open a session, which is itself a transaction, and return whether a write in it is acknowledged."""
         try:
             return _ask(address, create(PROBE_KEY, "serving"), timeout_s) in (OK, NODE_EXISTS)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return False
 
     def holds(self, address: str, key: str) -> bool:
         """Return whether this server has the key, by reading it in a new session with that server."""
         try:
             return _ask(address, self.dialect.get(key, NONE).body, STATUS_S) == OK
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return False
 
     async def served(self, addresses: Sequence[str]) -> int:

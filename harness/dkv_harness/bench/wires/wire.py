@@ -10,17 +10,14 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Sequence
-from typing import Generic, TypeVar
 
 from dkv_harness.generators.dialects import Request
-
-Prepared = TypeVar("Prepared")
 
 FAILED = -1
 """Replaces a request's send time in the result of ``feed`` if the request failed."""
 
 
-class Wire(ABC, Generic[Prepared]):
+class Wire[Prepared](ABC):
     """One connection's protocol. ``address`` is the server's ``host:port``, and ``number`` a unique connection id."""
 
     farewell = b""

@@ -256,7 +256,7 @@ class Link:
     def _accept(self, listener: socket.socket) -> None:
         try:
             accepted, _ = listener.accept()
-        except (BlockingIOError, ConnectionError):
+        except BlockingIOError, ConnectionError:
             return
         except OSError:  # No descriptor is left. The connection waits in the kernel's queue.
             loop = asyncio.get_running_loop()

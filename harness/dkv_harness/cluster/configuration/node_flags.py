@@ -92,7 +92,7 @@ def _settings_in(file: Path) -> list[str]:
     try:
         data = file.read_bytes()
         return list(tomllib.loads(data.decode(json.detect_encoding(data))))  # The node also reads UTF-16.
-    except (OSError, ValueError):  # The node will say what is wrong with the file.
+    except OSError, ValueError:  # The node will say what is wrong with the file.
         return []
 
 

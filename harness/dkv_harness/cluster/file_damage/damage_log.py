@@ -37,7 +37,7 @@ def parse(text: str) -> DamageLog:
         try:
             entry = json.loads(line)
             event = entry["event"]
-        except (ValueError, LookupError, TypeError):
+        except ValueError, LookupError, TypeError:
             continue
         if event == CORRUPTED:
             is_pending = is_caused = True

@@ -136,5 +136,5 @@ def git(package: Path = Path(__file__).parent) -> str:
 
     try:
         return output("describe", "--always", "--dirty") if output("ls-files", "__init__.py") else ""
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return ""

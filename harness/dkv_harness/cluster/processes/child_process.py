@@ -229,7 +229,7 @@ class ChildProcess:
             del self._unsent[: os.write(self._input.fileno(), self._unsent)]
         except BlockingIOError:
             pass
-        except (BrokenPipeError, ValueError):  # The child has ended, as ``receive`` will say, or ``end`` was called.
+        except BrokenPipeError, ValueError:  # The child has ended, as ``receive`` will say, or ``end`` was called.
             self._unsent.clear()
 
     def _timeout_s(self, given_s: float | None) -> float | None:

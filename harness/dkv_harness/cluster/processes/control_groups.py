@@ -54,7 +54,7 @@ def quota_of(pid: int) -> CpuQuota | None:
     """Return the smallest quota that applies to the process, or None if it has none that can be read."""
     try:
         groups = groups_of(MOUNTS.read_text(), (PROCESSES / str(pid) / "cgroup").read_text())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     quotas = []
     for group in groups:

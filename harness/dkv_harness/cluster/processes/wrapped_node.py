@@ -16,7 +16,7 @@ def pid_in(lock_file: Path) -> int | None:
     try:
         pid = int(lock_file.read_bytes())
         os.kill(pid, 0)
-    except (OSError, ValueError, OverflowError):
+    except OSError, ValueError, OverflowError:
         return None
     return pid if pid > 0 else None
 

@@ -36,7 +36,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import NoReturn, TypeVar
+from typing import NoReturn
 
 from dkv_harness.cluster.access.links import Broken, both_ways
 from dkv_harness.cluster.configuration import ports
@@ -77,9 +77,6 @@ def dropped_in(listing: str) -> dict[Pair, int]:
     return {(source, target): int(packets) for source, target, packets in found}
 
 
-T = TypeVar("T")
-
-
 def new_network() -> int:
     """Create an empty network namespace and return its descriptor. Raises OSError if the kernel does not allow it.
 
@@ -98,7 +95,7 @@ def new_network() -> int:
         os.close(home)
 
 
-def inside(network: int, function: Callable[[], T]) -> T:
+def inside[T](network: int, function: Callable[[], T]) -> T:
     """Call ``function`` inside the namespace ``network`` (a descriptor), and return its result.
 
     Sockets that the function creates belong to that namespace.

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from dkv_harness.cluster.access.links import both_ways
 from dkv_harness.errors import Refused
@@ -21,7 +21,6 @@ from dkv_harness.interfaces import Ability
 if TYPE_CHECKING:
     import random
 
-T = TypeVar("T")
 
 CHANGED_S = (0.5, 3.0)
 SLOW_S = (0.08, 0.2)
@@ -48,7 +47,7 @@ In this time the other nodes can trim the change from their logs.
 """
 
 
-async def retry_refused(world: World, change: Callable[[], Awaitable[T]]) -> T:
+async def retry_refused[T](world: World, change: Callable[[], Awaitable[T]]) -> T:
     """Retry ``change`` while it is refused, for at most RETRY_TIMEOUT_S. Raises Refused or Undecided."""
     give_up = world.clock() + RETRY_TIMEOUT_S
     while True:
@@ -111,7 +110,9 @@ def _absentees(world: World, fault: Fault, spared: Collection[str] = ()) -> list
     return [name for name in world.survey.names if name != world.survey.claimant and name not in spared][:1]
 
 
-async def _change_without(world: World, fault: Fault, absent: Collection[str], change: Callable[[], Awaitable[T]]) -> T:
+async def _change_without[T](
+    world: World, fault: Fault, absent: Collection[str], change: Callable[[], Awaitable[T]]
+) -> T:
     """Run the membership change ``change`` while the nodes in ``absent`` are cut off from the other nodes."""
     if not absent:
         return await change()

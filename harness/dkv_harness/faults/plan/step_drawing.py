@@ -193,7 +193,7 @@ def draw_episodes(seed: int, kinds: Sequence[str], duration_s: float) -> Episode
     return Episodes(kinds=tuple(kinds), steps=tuple(itertools.islice(steps, count)))
 
 
-def _allowed(needs: Mapping[T, Collection[str]], kinds: Collection[str]) -> list[T]:
+def _allowed[T](needs: Mapping[T, Collection[str]], kinds: Collection[str]) -> list[T]:
     return [option for option, needed in needs.items() if set(needed).issubset(kinds)]
 
 
@@ -215,7 +215,7 @@ def _interrupted(kinds: Collection[str]) -> list[Activity]:
     return _activities(_INTERRUPTED, kinds) if set(ISOLATION).issubset(kinds) else []
 
 
-def _weighted(options: Sequence[T], weights: Mapping[T, int]) -> list[T]:
+def _weighted[T](options: Sequence[T], weights: Mapping[T, int]) -> list[T]:
     return [option for option in options for _ in range(weights.get(option, 1))]
 
 

@@ -5,11 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Coroutine
 from functools import cache
-from typing import Any, TypeVar
+from typing import Any
 
 from gevent import spawn
-
-T = TypeVar("T")
 
 
 @cache
@@ -20,7 +18,7 @@ def _loop() -> asyncio.AbstractEventLoop:
     return loop
 
 
-def wait(work: Coroutine[Any, Any, T]) -> T:
+def wait[T](work: Coroutine[Any, Any, T]) -> T:
     """Run ``work`` in the loop and return its result. ``work`` is cancelled if Locust kills the calling greenlet."""
     future = asyncio.run_coroutine_threadsafe(work, _loop())
     try:

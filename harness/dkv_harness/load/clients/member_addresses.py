@@ -22,7 +22,7 @@ def advertised(reply: Mapping[str, Any], known: Collection[str] | None = None) -
     try:
         members = [member for member in reply["members"] if member["rest"] and _should_get_requests(member, known)]
         return {str(member["id"]): parse_address(member["rest"]) for member in members}
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return {}
 
 
@@ -56,7 +56,7 @@ def is_name_of(named: str, member: str) -> bool:
 def _resolved(host: str | None) -> set[str]:
     try:
         return {str(address[0]) for *_, address in socket.getaddrinfo(host, None)}
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return set()
 
 

@@ -338,6 +338,6 @@ def _is_same_node(reply: Mapping[str, Any], address: str, access: Access) -> boo
     """Whether ``address`` leads to the node that gave this reply to ``GET /nodes``."""
     try:
         other = access.get(address, "/nodes", ASK_S)
-    except (Unanswered, UnicodeError):
+    except Unanswered, UnicodeError:
         return False
     return all(other.get(field) == reply.get(field) for field in ("node", "cluster"))

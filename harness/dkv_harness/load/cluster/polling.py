@@ -8,7 +8,6 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import TypeVar
 
 from gevent import sleep, spawn
 from gevent.lock import Semaphore
@@ -22,8 +21,6 @@ from dkv_harness.load.counters.ledger import Ledger
 from dkv_harness.load.counters.timeline import LEADS, STARTING, Condition, Poll, Timeline
 from dkv_harness.runtime.shared_clock import CLOCK
 from dkv_harness.survey.survey import State
-
-T = TypeVar("T")
 
 POLL_S = 0.25
 """How often the cluster is polled for the chart. Elections take longer, so none is missed."""
@@ -128,7 +125,7 @@ def watchers(cluster: UnderLoad, timeline: Timeline) -> None:
         sleep(WATCHERS_PERIOD_S)
 
 
-def _shielded(poll: Callable[[], T]) -> T:
+def _shielded[T](poll: Callable[[], T]) -> T:
     """Call ``poll`` in a separate greenlet, which runs to completion even if the calling greenlet is killed.
 
     A poll queries the nodes from a pool of threads. Killing a greenlet while it is inside ``threading`` can release a

@@ -13,7 +13,7 @@ import random
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import aclosing, closing, contextmanager, suppress
 from itertools import cycle
-from typing import Any, TypeVar
+from typing import Any
 
 from gevent import sleep
 
@@ -26,8 +26,6 @@ from dkv_harness.load.patches.raised import OwnGreenlets
 from dkv_harness.runtime.shared_clock import CLOCK
 from dkv_harness.systems.adapter import Compacted, Connection
 from dkv_harness.systems.clients.adapted_client import FAILURES, ROUND_PAUSE_S, AdaptedClient
-
-T = TypeVar("T")
 
 TWO_ATTEMPTS_S = 2.0
 """The timeout of a request that is safe to retry. It allows attempts at two nodes, of one second each."""
@@ -201,7 +199,7 @@ class _Lease:
                 _call(self._client, lambda connection: connection.revoke_lease(self.handle), mutates=False)
 
 
-def _call(client: AdaptedClient, act: Callable[[Connection], Awaitable[T]], *, mutates: bool = True) -> T:
+def _call[T](client: AdaptedClient, act: Callable[[Connection], Awaitable[T]], *, mutates: bool = True) -> T:
     try:
         return wait(client.perform(act, mutates=mutates))
     except NotApplied as error:

@@ -49,7 +49,7 @@ def missing() -> Iterator[str]:
     for path, names in PARTS.items():
         try:
             owner = resolve_name(path)
-        except (ImportError, AttributeError):
+        except ImportError, AttributeError:
             yield path
         else:
             yield from (f"{path}.{name}" for name in names if not _has(owner, name))

@@ -323,7 +323,7 @@ def _tcp_states(pid: int, port: int) -> set[str]:
     """
     try:
         connections = psutil.Process(pid).net_connections("tcp")
-    except (OSError, psutil.Error):
+    except OSError, psutil.Error:
         return set()
     return {each.status for each in connections if port in (*each.laddr, *each.raddr)}
 

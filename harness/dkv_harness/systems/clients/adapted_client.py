@@ -146,7 +146,7 @@ class AdaptedClient:
         try:
             async with asyncio.timeout_at(done_by_s):
                 return await act(connection)
-        except (Mismatch, Conflict):
+        except Mismatch, Conflict:
             raise
         except BaseException as error:
             # Close the connection, so that a late reply is never taken for that of the next request.
@@ -172,7 +172,7 @@ class AdaptedClient:
         return made
 
 
-def _checked(result: T, kind: type[object], method: str) -> T:
+def _checked[T](result: T, kind: type[object], method: str) -> T:
     """Return ``result``, which the adapter's ``method`` returned, or raise AdapterBug if it is not a ``kind``.
 
     Without this check, the wrong type would cause an error later that looks like a bug in the testbed.
@@ -202,7 +202,7 @@ def _version(result: Version, method: str) -> Version:
     return Version(plain(_checked(result, Version, method).value), result.token)
 
 
-async def answer_of(question: Awaitable[T], timeout_s: float) -> T | None:
+async def answer_of[T](question: Awaitable[T], timeout_s: float) -> T | None:
     """Await ``question``. Returns None if the node fails or the timeout passes."""
     try:
         async with asyncio.timeout(timeout_s):

@@ -35,7 +35,7 @@ class AdaptedWatches:
         async with aclosing(self._changes(prefix, next(self._watchers))) as changes:
             yield changes
 
-    async def _changes(self, prefix: str, first: int) -> AsyncGenerator[Change, None]:
+    async def _changes(self, prefix: str, first: int) -> AsyncGenerator[Change]:
         """Yield the changes under ``prefix`` indefinitely.
 
         It needs no timeout, because the run's final phase stops the watcher and has a time limit itself.

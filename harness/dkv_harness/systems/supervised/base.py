@@ -283,7 +283,7 @@ class Supervised:
         try:
             await asyncio.to_thread(wait, self._supervisor)
             await self.refresh()
-        except (HarnessError, asyncio.CancelledError):
+        except HarnessError, asyncio.CancelledError:
             await self.stop()
             raise
 

@@ -40,7 +40,7 @@ def has(interface: Interface, definition: Definition) -> bool:
                 return not is_of_whole_cluster and hasattr(PytestCluster, name.replace("-", "_"))
             case Interface.CHAOS:
                 return bool(catalog.chosen([name]))
-    except (KeyError, ValueError, UsageError):
+    except KeyError, ValueError, UsageError:
         return False
 
 
