@@ -102,6 +102,6 @@ class Exporter:
     def _fetch_with_long_timeout(self, paging: Paging[Any]) -> Done[Page]:
         client = self._client
         call = replace(client._session.page(paging), backoff_s_max=CHECK_TIMEOUT_S)
-        page = in_thread(lambda: client._drive(client._session, call, paging.node, SLOW_TIMEOUT_S))
+        page = in_thread(lambda: client._drive(client._process_states.get(), call, paging.node, SLOW_TIMEOUT_S))
         slow_requests.wait_while_alive(client, page, paging.node)
         return page.result()

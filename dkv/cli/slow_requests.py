@@ -130,7 +130,7 @@ def _check_link_to_leader(client: Client) -> None:
     try:
         client._run(calls.leader(), leader, CHECK_TIMEOUT_S / 2)
     except Timeout, Unreachable:
-        with client._lock:
+        with client._own_lock():
             client._session.nodes.note_unreachable(leader, client._clock())
 
 

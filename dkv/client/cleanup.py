@@ -15,7 +15,6 @@ from contextlib import suppress
 from typing import Final
 
 from dkv.client import threads
-from dkv.client.mutexes import interruptible
 
 BACKLOG_THREADS_MAX: Final = 8
 """The maximum number of threads of a ``Backlog``. With commits of 5 ms, they do 1,000 clean-ups in about a second."""
@@ -61,7 +60,7 @@ class Backlog:
     """
 
     def __init__(self) -> None:
-        self._lock = interruptible(threading.RLock())
+        self._lock = threading.RLock()
         self._work: deque[tuple[float, Callable[[], None]]] = deque()
         self._threads = 0
 

@@ -15,6 +15,8 @@ from dkv.client.requests.steps import Failed, Send
 if TYPE_CHECKING:
     import logging
 
+    from dkv.client.kernel.nodes import Nodes
+
 
 def _logger() -> logging.Logger:
     import logging
@@ -28,6 +30,16 @@ def log_warning(message: str) -> None:
 
 def log_info(message: str) -> None:
     _logger().info("%s", message)
+
+
+def log_if_cluster_changed(nodes: Nodes) -> None:
+    """Warn once if the client has changed to a new cluster."""
+    left, nodes.left_cluster = nodes.left_cluster, ""
+    if left:
+        log_warning(
+            f"dkv: this client now uses cluster {nodes.cluster[:100]!r}, which has taken over the addresses of "
+            f"{left[:100]!r}. It has none of the old cluster's keys, and its revisions and fencing tokens begin anew."
+        )
 
 
 def _wants_debug() -> bool:

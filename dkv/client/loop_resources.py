@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import socket
 import ssl
 from collections.abc import AsyncGenerator, Callable
@@ -12,6 +11,7 @@ from weakref import WeakSet
 
 from aiohappyeyeballs import AddrInfoType
 
+from dkv.client import forks
 from dkv.client.kernel.admission import Admission, Queue, Ticket
 from dkv.client.loop_pauses import LoopPauses
 from dkv.client.open_waits import Waits
@@ -37,9 +37,8 @@ class LoopResources:
         that timeout.
         """
         self.pauses = LoopPauses()
-        self._sockets: WeakSet[socket.socket] = WeakSet()
         self._streams: WeakSet[Stream] = WeakSet()
-        self._is_ours = True
+        self._process = forks.current()
         self.pool = Pool(tls, self._make_socket, is_direct)
         self.dialler = self.pool.dialler
         self.admission = Admission()
@@ -102,7 +101,7 @@ class LoopResources:
         try:
             yield
         finally:
-            if self._is_ours:
+            if self._process.is_current:
                 await self._close()
 
     async def _close(self) -> None:
@@ -119,18 +118,5 @@ class LoopResources:
 
     def _make_socket(self, address: AddrInfoType) -> socket.socket:
         made = socket.socket(*address[:3])
-        self._sockets.add(made)
+        forks.current().disconnect_in_children(made)
         return made
-
-    def reset_after_fork(self) -> None:
-        """Detach a forked child from its parent's sockets.
-
-        The child inherits the event loop, with the parent's selector. Running that loop would read the parent's
-        replies, or unregister the parent's connections. So each socket's descriptor is replaced with a dummy socket.
-        """
-        nothing, end = socket.socketpair()
-        with nothing, end:
-            for made in self._sockets:
-                if made.fileno() >= 0:
-                    os.dup2(nothing.fileno(), made.fileno(), inheritable=False)
-        self._is_ours = False

@@ -15,7 +15,6 @@ from typing import Final
 from weakref import WeakSet
 
 from dkv.client.logs import log_info, log_warning
-from dkv.client.mutexes import interruptible
 from dkv.errors import DkvError
 
 WARN_AFTER_S: Final = 5.0
@@ -39,33 +38,30 @@ class Subject(Enum):
 class Health:
     """Whether the cluster serves one watch, mirror or ephemeral key. It counts from its first report to ``close``."""
 
-    def __init__(self, outages: Outages, subject: Subject) -> None:
+    def __init__(self, outages: Callable[[], Outages], subject: Subject) -> None:
+        """``outages`` returns those of the current process, since a watch goes on in a forked child."""
         self._outages = outages
         self.subject = subject
         self.served_at = -math.inf
         self.failing_since = self.failed_at = -math.inf
 
     def served(self) -> None:
-        self._outages.note_served(self)
+        self._outages().note_served(self)
 
     def failed(self, error: DkvError, lasted_s: float = 0.0) -> None:
         """Report an attempt that has failed after ``lasted_s``, and that will be followed by another."""
-        self._outages.note_failed(self, error, lasted_s)
+        self._outages().note_failed(self, error, lasted_s)
 
     def close(self) -> None:
-        self._outages.forget(self)
+        self._outages().forget(self)
 
 
 class Outages:
-    """The current outage of one client, if any. Any thread may use it."""
+    """The current outage of one client in one process, if any. Any thread may use it."""
 
-    def __init__(self, clock: Callable[[], float]) -> None:
+    def __init__(self, clock: Callable[[], float], lock: threading.RLock) -> None:
         self._clock = clock
-        self.reset()
-
-    def reset(self) -> None:
-        """Forget everything, as a forked child must."""
-        self._lock = interruptible(threading.RLock())
+        self._lock = lock
         self._open: WeakSet[Health] = WeakSet()
         self._failing: WeakSet[Health] = WeakSet()
         self._began_at: float | None = None

@@ -7,8 +7,8 @@ Invariant: with ``read_your_writes``, every read asks for a state at least as ne
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Iterable, Sequence
+from copy import copy
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -21,11 +21,9 @@ from dkv.client.kernel.core import Operation
 from dkv.client.kernel.nodes import Nodes, parse_address, parse_addresses
 from dkv.client.kernel.probes import Probes
 from dkv.client.kernel.retry import Retry, limited
-from dkv.client.locking.ephemeral import Owner
 from dkv.client.locking.locks import LockState, read_state
 from dkv.client.locking.releases import ReleaseQueue
-from dkv.client.locking.renewals import Renewals
-from dkv.client.outages import Health, Outages, Subject
+from dkv.client.outages import Health
 from dkv.client.requests import arguments, calls, scans
 from dkv.client.requests.arguments import Duration
 from dkv.client.requests.calls import Call, Command, Kind
@@ -124,14 +122,13 @@ class Session:
         self.process = process
         self.index = 0
         self.scans = OpenScans()
-        self.outages = Outages(clock)
         self.timeout_s = arguments.timeout("timeout", timeout_s)
         self._level = level
         self._retry = retry or Retry()
         self._read_your_writes = read_your_writes
         self._idempotent = idempotent
         self._history = history
-        self._clock = clock
+        self.clock = clock
         self._rng = rng
         self._releases: dict[int, ReleaseQueue] = {}
         self._releases_in_threads: dict[int, ReleaseQueue] = {}
@@ -143,15 +140,20 @@ class Session:
         self._owner_probes: Probes | None = None
         """If this client is a background helper of another client, that other client's probes. Otherwise None."""
 
-    def reset_after_fork(self, pid: int, rng: random.Random) -> None:
-        """Give the forked child ``pid`` its own idempotency ids, and its own process number in the history."""
-        self.scans = OpenScans()
-        self.outages.reset()
-        self._releases = {}
-        self._releases_in_threads = {}
-        self._rng = rng
-        self.nodes.reset_after_fork(rng)
-        self.process = process_in(pid, self.process)
+    def for_child(self, pid: int, rng: random.Random) -> Session:
+        """Return the session of the forked child ``pid``.
+
+        It has the same settings, token, index and hints about nodes. Its idempotency ids, its queues, its scans and its
+        process number in the history are its own.
+        """
+        child = copy(self)
+        child.scans = OpenScans()
+        child._releases = {}
+        child._releases_in_threads = {}
+        child._rng = rng
+        child.nodes.reset_after_fork(rng)
+        child.process = process_in(pid, self.process)
+        return child
 
     def is_direct(self) -> bool:
         return self.nodes.is_direct
@@ -168,6 +170,14 @@ class Session:
         self._releases = other._releases_in_threads
         self._owner_probes = other.probes
 
+    def adopt_cluster(self, other: Session) -> None:
+        """Bind this new session to the cluster of ``other``, and begin with what that knows of the nodes."""
+        for address in other.nodes.known:
+            self.nodes.admit(address)
+        self.nodes.cluster = other.nodes.cluster
+        routes = self.nodes.routes = copy(other.nodes.routes)
+        routes.leaders = routes.leaders.copy()
+
     def settings(self) -> dict[str, Any]:
         """Return the constructor arguments for a client with the same settings. Raises ``BadArgument``."""
         try:
@@ -183,7 +193,7 @@ class Session:
             "session": self._read_your_writes,
             "idempotent": self._idempotent,
             "process": self.process,
-            "clock": self._clock,
+            "clock": self.clock,
             "token": self.access.token,
             "ca": ca,
             "spread_reads": self.nodes.spreads_reads,
@@ -278,7 +288,7 @@ class Session:
         """
         if call.wait_s > 0 or call.kind is _RENEWAL or call.is_release:
             return limited(self._retry)
-        is_long_change = call.kind is _OTHER and deadline > self._clock() + self.timeout_s
+        is_long_change = call.kind is _OTHER and deadline > self.clock() + self.timeout_s
         return limited(self._retry) if is_long_change else self._retry
 
     def queue(self, admission: Admission, call: Call[Any]) -> Queue | None:
@@ -307,16 +317,17 @@ class Session:
         self,
         prefix: str,
         token: str | None,
-        key: str | None = None,
-        timeout_s: float = math.inf,
+        key: str | None,
+        timeout_s: float,
         *,
-        mirror: MirrorTerms | None = None,
+        mirror: MirrorTerms | None,
+        health: Health,
     ) -> Watching:
         """Return the state machine of a new watch.
 
         A node must accept the watch within both the session's timeout and the watch's own ``timeout_s``.
         """
-        now = self._clock()
+        now = self.clock()
         first_s = min(self.timeout_s, timeout_s + GRACE_S)
         return Watching(
             prefix,
@@ -329,14 +340,10 @@ class Session:
             headers=self.access.headers,
             key=key,
             mirror=mirror,
-            health=Health(self.outages, Subject.WATCH) if mirror is None else mirror.health,
+            health=health,
             probes=self.probes,
             new_credentials=self.access.after_refusal,
         )
-
-    def key_owner(self, renewals: Renewals) -> Owner:
-        """Return what an ephemeral key needs of this client."""
-        return Owner(self.timeout_s, self.access, self.outages, renewals)
 
     def recording(self, call: Call[Any]) -> Recording | None:
         """Return the context manager that records ``call`` in the history, or None if the call is not to be
@@ -344,7 +351,7 @@ class Session:
         """
         if self._history is None or not call.f:
             return None
-        return Recording(self._history, self._clock, self.process, call)
+        return Recording(self._history, self.clock, self.process, call)
 
     def observe(self, done: Done[Any]) -> None:
         """Remember the highest index that the client has seen, for its later reads."""

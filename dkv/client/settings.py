@@ -1,15 +1,21 @@
-"""Creates a client from environment variables or from a pickle."""
+"""The base of both clients: their state in each process, and their creation from variables or from a pickle."""
 
 from __future__ import annotations
 
 import os
+import threading
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, Self, TypedDict, Unpack
 
+from dkv.client import forks
 from dkv.client.access import read_token
-from dkv.client.forkable import Forkable
 from dkv.client.kernel.nodes import parse_addresses
-from dkv.client.session import process_in
+from dkv.client.locking.ephemeral import Owner
+from dkv.client.locking.locks import new_renewals
+from dkv.client.locking.renewals import Renewals, Runner
+from dkv.client.outages import Health, Subject
+from dkv.client.process_state import ProcessState
+from dkv.client.session import Session, process_in
 from dkv.errors import BadArgument
 from dkv.runtime.certificates import explain
 
@@ -43,10 +49,39 @@ class Settings(TypedDict, total=False):
     spread_reads: bool
 
 
-class Configured(Forkable):
+class Configured[S: ProcessState]:
     """The base of both clients, whose constructors take ``Settings``."""
 
-    _clock: Callable[[], float]
+    def __init__(self, state: S) -> None:
+        self._clock = state.session.clock
+        self._process_states = forks.PerProcess(state, type(state).for_child)
+
+    @property
+    def _session(self) -> Session:
+        return self._process_states.get().session
+
+    def _own_lock(self) -> threading.RLock:
+        """Return this process's lock of the session."""
+        return self._process_states.get().lock
+
+    @property
+    def _renewals(self) -> Renewals:
+        state = self._process_states.get()
+        with state.lock:
+            if state.renewals is None:
+                state.renewals = new_renewals(self._open_runner)
+            return state.renewals
+
+    def _open_runner(self) -> Runner:
+        raise NotImplementedError
+
+    def _health(self, subject: Subject) -> Health:
+        states = self._process_states
+        return Health(lambda: states.get().outages, subject)
+
+    def _key_owner(self) -> Owner:
+        session = self._session
+        return Owner(session.timeout_s, session.access, self._health, lambda: self._renewals)
 
     @classmethod
     def from_env(cls, **settings: Unpack[Settings]) -> Self:
@@ -82,6 +117,17 @@ class Configured(Forkable):
         client._session.share_access(session)
         return client
 
+    def _for_thread(self) -> Self:
+        """Return a client for a thread for which the caller is going to wait.
+
+        That is this one, unless the caller is a signal handler that has interrupted a holder of this one's lock.
+        """
+        if not self._own_lock()._is_owned():  # type: ignore[attr-defined]
+            return self
+        client = self._unbound()
+        client._session.adopt_cluster(self._session)
+        return client
+
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle the client as its settings, including its access token, plus any attributes that the program has set
         on it.
@@ -89,7 +135,7 @@ class Configured(Forkable):
         The random generator ``rng`` is left out. Otherwise the original and the copy would generate the same
         idempotency ids.
         """
-        return _remake, (type(self), self._session.settings(), os.getpid()), self._added(self.__getstate__())
+        return _remake, (type(self), self._session.settings(), forks.current().pid), self._added(self.__getstate__())
 
     def _added(self, state: Any) -> Any:
         """Filter the client's pickle ``state``, keeping only the attributes that the user's program has added to the
@@ -101,7 +147,7 @@ class Configured(Forkable):
             return (self._added(state[0]), *state[1:])
         if type(state) is not dict:
             return state
-        usual = vars(_base_of(type(self))(DEFAULT_NODES)).keys() | {"_renewals"}  # That one is made on first use.
+        usual = vars(_base_of(type(self))(DEFAULT_NODES)).keys()
         return {name: value for name, value in state.copy().items() if name not in usual}
 
     def __copy__(self) -> Self:
@@ -114,15 +160,15 @@ class Configured(Forkable):
         return twin
 
 
-def _base_of(kind: type[Configured]) -> Any:
+def _base_of(kind: type[Configured[Any]]) -> Any:
     """Return ``Client`` or ``AsyncClient``, whichever ``kind`` is or inherits from."""
     return next(each for each in kind.__mro__ if Configured in each.__bases__)
 
 
-def _remake(kind: type[Configured], settings: dict[str, Any], pid: int) -> Configured:
+def _remake(kind: type[Configured[Any]], settings: dict[str, Any], pid: int) -> Configured[Any]:
     """Make a client from a pickle. As usual, a subclass's ``__init__`` is not called: it may take other arguments."""
-    if pid != os.getpid():
-        settings["process"] = process_in(os.getpid(), settings["process"])
+    if pid != (own_pid := forks.current().pid):
+        settings["process"] = process_in(own_pid, settings["process"])
     client = object.__new__(kind)
     _base_of(kind).__init__(client, **settings)
     return client

@@ -6,16 +6,27 @@ rely on both being the usual methods.
 
 from __future__ import annotations
 
-import os
 import sys
 import threading
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Collection
+from typing import Final
+
+from dkv.client import forks, uwsgi
+
+type Thread = threading.Thread
+
+REQUEST_THREADS: Final = ("dkv-send", "dkv-probe", "dkv-lookup")
+"""The names of the threads that a call may leave behind. Each ends with its request."""
+
+FINISH_S: Final = 5.0
+"""How long a call waits for those before uWSGI forks. Each takes a second at most, unless a name server is down."""
 
 _parked: list[threading.Event] = []
 """Keeps the greenlets that wait for ever from being collected, which would end them."""
 
 
-def start(name: str, work: Callable[[], object], *, daemon: bool = True) -> threading.Thread:
+def start(name: str, work: Callable[[], object], *, daemon: bool = True) -> Thread:
     """Run ``work`` in a new thread. Raises ``RuntimeError`` if the interpreter is ending, or no thread is left.
 
     If a signal handler raises an exception while ``Thread.start`` waits for the thread, that method can release a lock
@@ -32,15 +43,39 @@ def start(name: str, work: Callable[[], object], *, daemon: bool = True) -> thre
     return thread
 
 
+def run_here(work: Callable[[], object]) -> None:
+    """Run ``work`` in place of a thread that could not start. Its exception is reported as that thread's would be."""
+    try:
+        work()
+    except BaseException as error:
+        arguments = type(error), error, error.__traceback__, threading.current_thread()
+        threading.excepthook(threading.ExceptHookArgs(arguments))
+
+
+def join(names: Collection[str], timeout_s: float) -> None:
+    """Wait until no thread with one of these names runs, for at most ``timeout_s`` in all."""
+    deadline = time.monotonic() + timeout_s
+    while running := [thread for thread in threading.enumerate() if thread.name in names and thread.is_alive()]:
+        running[0].join(max(deadline - time.monotonic(), 0.0))
+        if running[0].is_alive() or time.monotonic() >= deadline:
+            return
+
+
+def finish_requests_if_uwsgi_forks() -> None:
+    """Keep the program from going on while a request's thread runs, if uWSGI may fork its workers next."""
+    if uwsgi.forks_unsafely() and not threading.current_thread().name.startswith("dkv-"):
+        join(REQUEST_THREADS, FINISH_S)
+
+
 def _run(work: Callable[[], object]) -> None:
     """Run a thread's work. Under gevent it may end in a forked child, and then waits there for ever.
 
     A child's ``threading`` has forgotten the parent's threads, and prints a traceback if one of them ends.
     """
     thread = threading.current_thread()
-    pid = os.getpid()
+    process = forks.current()
     work()
-    if pid != os.getpid() and thread not in threading.enumerate():
+    if not process.is_current and thread not in threading.enumerate():
         never = threading.Event()
         _parked.append(never)
         never.wait()

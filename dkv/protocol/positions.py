@@ -32,6 +32,13 @@ def revisions_in(token: str) -> dict[int, int]:
     return {group: revision for group, revision, _ in start.positions if group}  # Group 0 is a flag.
 
 
+def is_behind(token: str, other: str) -> bool:
+    """Whether ``token`` is at an earlier log entry than ``other`` in any Raft group that both have."""
+    own = revisions_in(token)
+    others = revisions_in(other)
+    return any(own[group] < others[group] for group in own.keys() & others.keys())
+
+
 def entries_until(token: str, goal: str) -> float:
     """Return how many log entries lie between ``token`` and ``goal``, in the Raft groups where ``goal`` is ahead.
 

@@ -13,8 +13,8 @@ from dkv.client.locking.ephemeral import Registration, _KeyLease
 from dkv.client.locking.lock_objects import BaseLock, Election
 from dkv.client.locking.locks import LockLease, Tenure
 from dkv.client.locking.renewals import Renewals
+from dkv.client.mirrors.followers import Follower
 from dkv.client.mirrors.following import Following
-from dkv.client.mirrors.mirror import _Follower
 from dkv.client.watches.watch_aio import AsyncWatch
 from dkv.client.watches.watch_sync import Watch
 from tests.zoo.mutant import Mutant, Patch, edit, put, wrap
@@ -135,7 +135,7 @@ _add(
     ServicePromise.MIRROR_CACHE,
     "cache-is-not-read",
     "A mirror saves its keys and never reads them, so a service cannot start during an outage.",
-    put(_Follower, "read_cache", lambda _: None),
+    put(Follower, "read_cache", lambda _: None),
 )
 _add(
     ServicePromise.MIRROR_TROUBLE,
@@ -177,7 +177,7 @@ _add(
     ServicePromise.LOCK_FREED,
     "release-is-not-sent",
     "Leaving a block only stops the renewals, so the next holder waits for the TTL.",
-    edit(Tenure, "giving_back", ("if self.pid != os.getpid():", "if self.token:")),
+    edit(Tenure, "giving_back", ("if not self.process.is_current:", "if self.token:")),
 )
 _add(
     ServicePromise.KEY_RETURNS,
@@ -195,7 +195,7 @@ _add(
     ServicePromise.KEY_TROUBLE,
     "key-without-trouble",
     "An ephemeral key has no trouble although its renewals fail.",
-    edit(_KeyLease, "report", ("= self.error, error", "= self.error, None")),
+    put(_KeyLease, "trouble", _NEVER),
 )
 _add(
     ServicePromise.KEY_RECOVERS,

@@ -30,7 +30,7 @@ from dkv_harness.workloads.owners.service.script import Service, Stage
 from dkv_harness.workloads.owners.session import Session, Shared
 
 from dkv.client import AsyncClient, Client
-from dkv.client.mirrors import mirror
+from dkv.client.mirrors import followers
 from dkv.client.watches import watching
 from tests.zoo.clients import BREAKS, CLIENTS
 
@@ -118,7 +118,7 @@ def test_a_mutant_of_the_clients_breaks_its_promise(name, system, monkeypatch):
     monkeypatch.setitem(service_script.LASTING_S, SLOW, 0.1)
     monkeypatch.setattr(watching, "HEARTBEATS_LATE", 0.3)
     monkeypatch.setattr(watching, "WELL_S", 0.3)
-    monkeypatch.setattr(mirror, "FRESH_S", 0.1)
+    monkeypatch.setattr(followers, "FRESH_S", 0.1)
     with CLIENTS[name].applied():
         for number in range(1, TRIES + 1):
             monkeypatch.setattr(service_script, "TTL_S", float(number))

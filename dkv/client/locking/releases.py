@@ -19,7 +19,6 @@ from functools import partial
 from typing import Final
 from weakref import WeakSet
 
-from dkv.client.mutexes import interruptible
 from dkv.client.waits import LEAST_S, is_outage
 from dkv.errors import DkvError, Outcome, Timeout
 
@@ -62,7 +61,7 @@ class ReleaseQueue:
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self.clock = clock
-        self._lock = interruptible(threading.RLock())
+        self._lock = threading.RLock()
         self._waiting: deque[Release] = deque()
         self._in_flight: WeakSet[Release] = WeakSet()
         """The releases in flight.

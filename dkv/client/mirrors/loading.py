@@ -86,10 +86,10 @@ class Load:
             present = yield from self._page(Paging(self._prefix, "", _LEVEL, 1, False, key_of, keys_only=True))
             self._goal = present.token
 
-    def catching_up(self) -> Steps[Watching]:
-        """Open the watch, apply its changes up to the goal, and return it."""
+    def catching_up(self, *, is_urgent: bool) -> Steps[Watching]:
+        """Open the watch, apply its changes up to the goal, and return it. See ``MirrorTerms`` for ``is_urgent``."""
         left = entries_until(self.token, self._goal) if self._goal else 0
-        terms = MirrorTerms(self._health, self.cluster, self._goal if left else "")
+        terms = MirrorTerms(self._health, self.cluster, self._goal if left else "", is_urgent=is_urgent)
         watching: Watching = yield from self._patiently(OpenWatch(self.token, terms))
         while left:
             changes: Changes = yield ReadWatch()

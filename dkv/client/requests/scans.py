@@ -18,7 +18,7 @@ from urllib.parse import urlencode
 
 import msgspec
 
-from dkv.client.mutexes import interruptible
+from dkv.client import forks
 from dkv.client.requests import arguments
 from dkv.client.requests.calls import LEADER_LEVELS, Call, Kind
 from dkv.client.requests.protocol import Garbage, Reply, Request, parser
@@ -257,7 +257,7 @@ class Scan(Iterator[T]):
     """
 
     def __init__(self, paging: Paging[T], fetch: Callable[[Paging[Any]], Done[Page]]) -> None:
-        self._fetching = interruptible(threading.RLock())
+        self._fetching = forks.lock_per_process(threading.RLock)
         self._paging = paging
         self._fetch = fetch
         self._items: Iterator[T] = iter(())
@@ -282,7 +282,7 @@ class Scan(Iterator[T]):
             items = self._items
             # One line without a call, so that no interruption comes between taking the item and returning it.
             for item in items: return item  # noqa: E701  # fmt: skip
-            with self._fetching:
+            with self._fetching.get():
                 if self._items is items:  # Otherwise another thread has fetched a page meanwhile.
                     self._turn_page()
 

@@ -10,14 +10,13 @@ concurrent callers start two lookups of the same name, which is harmless.
 
 from __future__ import annotations
 
-import os
 import socket
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
-from dkv.client import threads
+from dkv.client import forks, threads
 from dkv.client.interruptions import raise_if_interruption
 
 Addresses = Sequence[tuple[Any, Any, int, str, Any]]
@@ -43,14 +42,14 @@ class Lookup:
         self._host = host
         self._port = port
         self.addresses = addresses
-        self._pid = os.getpid()
+        self._process = forks.current()
         self._is_done = False
         self._error = "the name server is too slow"
         self._waiters: set[Callable[[], object]] = set()
 
     @property
     def is_running(self) -> bool:
-        return not self._is_done and self._pid == os.getpid()
+        return not self._is_done and self._process.is_current
 
     def run(self) -> None:
         try:

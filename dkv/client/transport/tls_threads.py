@@ -7,9 +7,9 @@ SIGSEGV. A thread that only waits for a node is harmless, since Python stops it 
 from __future__ import annotations
 
 import atexit
-import threading
-import time
 from typing import Final
+
+from dkv.client import threads
 
 EXIT_WAIT_S = 0.2
 """The longest time by which the exit of the process is delayed for background requests over TLS.
@@ -17,7 +17,7 @@ EXIT_WAIT_S = 0.2
 It is far more than the CPU time of a handshake, even on a busy machine.
 """
 
-REQUEST_THREADS: Final = ("dkv-send", "dkv-probe", "dkv-renewal")
+AWAITED_THREADS: Final = ("dkv-send", "dkv-probe", "dkv-renewal")
 """The names of the background threads for which the process waits at exit.
 
 They are short-lived: each ends when its request, renewal or ``on_lost`` callback is done.
@@ -34,9 +34,5 @@ def note_use() -> None:
 
 @atexit.register
 def _wait_at_exit() -> None:
-    if not _has_used_tls:
-        return
-    deadline = time.monotonic() + EXIT_WAIT_S
-    for thread in threading.enumerate():
-        if thread.name in REQUEST_THREADS and thread.is_alive():
-            thread.join(max(0.0, deadline - time.monotonic()))
+    if _has_used_tls:
+        threads.join(AWAITED_THREADS, EXIT_WAIT_S)

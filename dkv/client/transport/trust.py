@@ -3,18 +3,24 @@
 An ``SSLContext`` cannot forget an authority, so a changed file is loaded into a new context. A client still keeps the
 original context from ``tls_for``. Before each connection, it calls ``newest(context)`` to get the current replacement.
 So a context that is passed on to another client gets reloaded there too.
+
+The file is also loaded again if gevent or eventlet has patched ``ssl`` since, as gunicorn does in a forked worker. An
+older context cannot wrap their sockets.
 """
 
 from __future__ import annotations
 
+import _ssl
 import os
+import socket
 import ssl
 import stat
 from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from weakref import WeakKeyDictionary
 
+from dkv.client.interruptions import raise_if_interruption
 from dkv.errors import BadArgument
 from dkv.runtime.certificates import explain, trusting
 from dkv.runtime.user_files import expand_home, pem_encoding_hint
@@ -32,6 +38,8 @@ class _Source:
     path: str | None
     version: _Version
     successor: ssl.SSLContext | None = None
+    socket_class: type = field(default_factory=lambda: ssl.SSLSocket)
+    """What ``ssl.SSLSocket`` was when the newest context was made."""
 
 
 _sources: WeakKeyDictionary[ssl.SSLContext, _Source] = WeakKeyDictionary()
@@ -43,7 +51,7 @@ def tls_for(addresses: Iterable[str], ca: Trust) -> ssl.SSLContext | None:
     TLS is used if ``ca`` is given, or if any address begins with ``https://``. Without ``ca`` the system's certificate
     authorities are trusted. Raises ``BadArgument``.
     """
-    if isinstance(ca, ssl.SSLContext):
+    if isinstance(ca, _ssl._SSLContext):  # The base of all contexts, from before and after gevent's patches.
         return ca
     if ca is None and not any("https://" in address.lower() for address in addresses):
         return None
@@ -70,7 +78,11 @@ def file_of(tls: ssl.SSLContext) -> str | None:
 def newest(tls: ssl.SSLContext) -> ssl.SSLContext:
     """Return the TLS context to connect with: ``tls``, or its replacement if its file of authorities was reloaded."""
     source = _sources.get(tls)
-    return tls if source is None else source.successor or tls
+    if source is None:
+        return tls
+    if source.socket_class is not ssl.SSLSocket and (source.path is None or _version_of(source.path) is not None):
+        _load_again(source)
+    return source.successor or tls
 
 
 def has_newer(tls: ssl.SSLContext, failed: ssl.SSLContext) -> bool:
@@ -80,11 +92,33 @@ def has_newer(tls: ssl.SSLContext, failed: ssl.SSLContext) -> bool:
     which to try again. If the file is missing or half written, the old authorities stay in use.
     """
     source = _sources.get(tls)
-    if source is not None and (version := _version_of(source.path)) not in (None, source.version):
-        with suppress(OSError, ValueError):
-            source.successor = trusting(source.path)
-            source.version = version
+    if source is not None and _version_of(source.path) not in (None, source.version):
+        _load_again(source)
     return newest(tls) is not failed
+
+
+def _load_again(source: _Source) -> None:
+    version = _version_of(source.path)
+    try:
+        source.successor = trusting(source.path)
+    except (OSError, ValueError) as error:
+        raise_if_interruption(error)
+    else:
+        source.version = version
+        source.socket_class = ssl.SSLSocket
+
+
+def wrap(context: ssl.SSLContext, sock: socket.socket, host: str) -> ssl.SSLSocket:
+    """Return a TLS socket for ``host`` that has taken ``sock`` over, before its handshake. Raises ``OSError``."""
+    try:
+        return context.wrap_socket(sock, server_hostname=server_name(host), do_handshake_on_connect=False)
+    except TypeError as error:
+        if isinstance(context, ssl.SSLContext):
+            raise
+        raise OSError(
+            "the client's SSLContext was made before gevent or eventlet patched this process, and can no longer be "
+            "used; give ca= the path of a file that this process can read, or apply the patches first"
+        ) from error
 
 
 def server_name(host: str) -> str:

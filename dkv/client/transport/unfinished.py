@@ -9,13 +9,13 @@ There is no lock, so any thread or signal handler may dial.
 
 from __future__ import annotations
 
-import os
 import ssl
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Hashable
 from typing import Final
 
+from dkv.client import forks
 from dkv.client.transport.lookups import Addresses
 
 KEPT_S = 30.0
@@ -42,7 +42,7 @@ class Handshake(ABC):
 
     def __init__(self, route: Hashable) -> None:
         self.route = route
-        self.pid = os.getpid()
+        self.process = forks.current()
         self.began_at = self.alone_since = time.monotonic()
 
     @property
@@ -91,16 +91,12 @@ class Unfinished[H: Handshake]:
                 self._kept.append(handshake)
                 return
 
-    def clear(self) -> None:
-        """Close the kept handshakes. In a forked child, that does not disturb the parent."""
-        for handshake in list(self._kept):
-            if self._remove(handshake):
-                handshake.close()
-
     def close(self) -> None:
         """Close the kept handshakes, and keep none from now on."""
         self._kept_max = 0
-        self.clear()
+        for handshake in list(self._kept):
+            if self._remove(handshake):
+                handshake.close()
 
     def _drop_useless(self) -> None:
         for handshake in list(self._kept):
@@ -117,4 +113,4 @@ class Unfinished[H: Handshake]:
 
 
 def _is_useful(handshake: Handshake) -> bool:
-    return handshake.pid == os.getpid() and time.monotonic() < handshake.began_at + KEPT_S and handshake.is_open
+    return handshake.process.is_current and time.monotonic() < handshake.began_at + KEPT_S and handshake.is_open

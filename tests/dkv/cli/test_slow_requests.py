@@ -2,6 +2,7 @@
 
 import socket
 import sys
+import threading
 import time
 from concurrent.futures import Future
 from contextlib import closing
@@ -19,7 +20,7 @@ from dkv.errors import NoLeader, Timeout
 @pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's TCP_INFO")
 def test_a_failed_liveness_check_ends_a_request_only_if_it_makes_no_progress(monkeypatch):
     sizes = [2 * slow_requests.PROGRESS_BYTES_MIN, 100]
-    with socket.create_server(("127.0.0.1", 0)) as server, closing(Pool()) as pool:
+    with socket.create_server(("127.0.0.1", 0)) as server, closing(Pool(threading.RLock())) as pool:
         exchanges = []
         pool.begin(Send(f"127.0.0.1:{server.getsockname()[1]}", Request("GET", "/"), 60.0), exchanges)
         peer, _ = server.accept()
@@ -61,7 +62,7 @@ def test_the_liveness_check_detects_a_leaderless_shard_group(group, reached, giv
 @pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's TCP_INFO")
 def test_bytes_sent_by_a_retry_do_not_count_as_progress(monkeypatch):
     retry = Request("POST", "/", body=bytes(2 * slow_requests.PROGRESS_BYTES_MIN))
-    with socket.create_server(("127.0.0.1", 0)) as server, closing(Pool()) as pool:
+    with socket.create_server(("127.0.0.1", 0)) as server, closing(Pool(threading.RLock())) as pool:
         exchanges = []
         pool.begin(Send(f"127.0.0.1:{server.getsockname()[1]}", Request("GET", "/"), 60.0), exchanges)
         peer, _ = server.accept()

@@ -82,7 +82,7 @@ def test_an_admission_granted_to_a_cancelled_call_passes_to_the_next_call():
 
 def test_threads_wait_at_the_clients_concurrency_limit_and_a_timeout_error_blames_the_limit(node):
     with Client(node.address, timeout=60.0) as client, ThreadPoolExecutor(8) as threads:
-        queue = client._admission.queue(1, "linearizable")
+        queue = client._process_states.get().admission.queue(1, "linearizable")
         queue.limit = 1
         assert list(threads.map(client.get, ["k"] * 40)) == ["v"] * 40
         assert (node.connections, queue.in_progress) == (1, 0)

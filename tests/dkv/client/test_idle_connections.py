@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+import threading
 from contextlib import AsyncExitStack, closing
 from functools import partial
 from types import SimpleNamespace
@@ -30,7 +31,7 @@ class FakeConnection:
     [([200], [200]), ([300], [256]), ([256, 200], [144, 144]), ([32] * 9, [32] * 9)],
 )
 def test_the_pool_trims_the_node_with_the_most_idle_connections_when_the_limit_is_exceeded(returned, kept):
-    pool, nodes = Pool(), [[FakeConnection() for _ in range(count)] for count in returned]
+    pool, nodes = Pool(threading.RLock()), [[FakeConnection() for _ in range(count)] for count in returned]
     for number, connections in enumerate(nodes):
         for connection in connections:
             pool._busy.add(connection)
@@ -68,7 +69,7 @@ async def test_probes_keep_a_connection_of_their_own_which_a_call_takes_only_if_
         await web.TCPSite(runner, "127.0.0.1", 0).start()
         address = f"127.0.0.1:{runner.addresses[0][1]}"
         if is_blocking:
-            exchange = partial(asyncio.to_thread, stack.enter_context(closing(Pool())).exchange)
+            exchange = partial(asyncio.to_thread, stack.enter_context(closing(Pool(threading.RLock()))).exchange)
         else:
             pool = pool_aio.Pool(None, lambda found: socket.socket(*found[:3]))
             stack.push_async_callback(pool.close)

@@ -73,7 +73,8 @@ class Interrupter:
     def on_profile(self, frame, event, argument):
         code = frame.f_code
         is_start = event == "call" and not code.co_flags & inspect.CO_GENERATOR
-        if (is_start or event == "c_return") and code.co_filename.startswith(self.within):
+        is_return = event == "c_return" and argument.__name__ != "__enter__"  # No handler runs just after that one.
+        if (is_start or is_return) and code.co_filename.startswith(self.within):
             self.visit((code.co_filename, frame.f_lineno, frame.f_lasti))
 
     def on_call(self, frame, event, argument):
@@ -186,7 +187,7 @@ def next_of(items, interrupter):
 def test_an_interrupted_watch_resumes_after_its_last_event(changes, at_calls, monkeypatch):
     monkeypatch.setattr("dkv.client.watches.watching.STEADY_S", 0)
     monkeypatch.setattr("dkv.client.transport.pacing.PERMIT_S_MIN", 0)
-    interrupter = Interrupter(TimeoutError, ["watches", "transport", "mutexes"], at_calls)  # Like a socket's.
+    interrupter = Interrupter(TimeoutError, ["watches", "transport"], at_calls)  # Like a socket's.
     with Client(changes.address, PATIENCE_S) as client:
         for _ in interrupter.rounds():
             changes.written = 0
@@ -302,8 +303,9 @@ def test_an_interrupted_call_no_longer_counts_against_the_concurrency_limit(stor
         for _ in interrupter.rounds():
             with interrupter.armed():
                 client.set("a", "v")
-            assert not any(queue.in_progress for queue in client._admission._queues.values()), interrupter.place
-        assert client._admission._queues
+            queues = client._process_states.get().admission._queues
+            assert not any(queue.in_progress for queue in queues.values()), interrupter.place
+        assert queues
 
 
 def test_releasing_a_lock_never_calls_repr_where_ctrl_c_could_be_swallowed(store, monkeypatch):

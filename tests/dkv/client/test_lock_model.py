@@ -79,9 +79,9 @@ class Program:
         self.cluster = Cluster()
         terms = Terms.of("a", TTL_S, PATIENCE_S, "")
         if kind == "tasks":
-            self.lock = AsyncLock(terms, self.cluster.run_async, None, None, self.cluster)
+            self.lock = AsyncLock(terms, self.cluster.run_async, None, None, lambda: self.cluster)
         else:
-            self.lock = Lock(terms, self.cluster.run, None, self.cluster)
+            self.lock = Lock(terms, self.cluster.run, None, lambda: self.cluster)
         self.standard = asyncio.Lock() if kind == "tasks" else threading.Lock()
         self.enter, self.exit = ("__aenter__", "__aexit__") if kind == "tasks" else ("__enter__", "__exit__")
         self.actors = [self.new_actor(Context()) for _ in range(2)]

@@ -21,12 +21,12 @@ def cluster(monkeypatch):
 
 @pytest.fixture
 def lock(cluster):
-    return Lock(Terms.of("a", TTL_S, PATIENCE_S, ""), cluster.run, None, cluster)
+    return Lock(Terms.of("a", TTL_S, PATIENCE_S, ""), cluster.run, None, lambda: cluster)
 
 
 @pytest.fixture
 def async_lock(cluster):
-    return AsyncLock(Terms.of("a", TTL_S, PATIENCE_S, ""), cluster.run_async, None, None, cluster)
+    return AsyncLock(Terms.of("a", TTL_S, PATIENCE_S, ""), cluster.run_async, None, None, lambda: cluster)
 
 
 def in_thread(work, *arguments):
@@ -219,7 +219,7 @@ def test_a_non_holder_cannot_release_the_lock_once_two_threads_have_competed_for
 @pytest.mark.asyncio
 @pytest.mark.parametrize("raises", [False, True])
 async def test_a_task_cannot_release_the_lock_after_failing_to_acquire_it_in_a_worker_thread(cluster, raises):
-    lock = Lock(Terms.of("a", TTL_S, 0, ""), cluster.run, None, cluster)
+    lock = Lock(Terms.of("a", TTL_S, 0, ""), cluster.run, None, lambda: cluster)
     held = in_thread(lock.acquire)
     if raises:
         with pytest.raises(Locked):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import threading
 from collections.abc import Iterator
 from typing import Any
@@ -17,6 +16,7 @@ from dkv.client.locking.locks import GrantReply, Tenure, Terms
 from dkv.client.requests.calls import Call
 from dkv.client.waits import GRACE_S
 from dkv.errors import Forbidden, NoLeader, UnknownOutcome, WrongCluster
+from tests.dkv.client.pretended_fork import as_child
 from tests.system.processes import eventually
 
 from .conftest import Answer
@@ -306,12 +306,10 @@ def test_an_exception_in_the_with_block_takes_priority_over_lock_lost(node: Any,
         assert "was lost" in caught.value.__notes__[0]
 
 
-def test_a_forked_child_does_not_hold_its_parents_lock(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_forked_child_does_not_hold_its_parents_lock(node: Any) -> None:
     node.script = [Answer(body=HELD), Answer(body=GONE)]
     with Client(node.address) as client, client.lock("jobs", ttl=10) as lock:
-        pid = os.getpid()
-        with monkeypatch.context() as patch:
-            patch.setattr(os, "getpid", lambda: pid + 1)
+        with as_child():
             assert not lock.is_held
             with pytest.raises(LockLost, match="forked"):
                 lock.check()

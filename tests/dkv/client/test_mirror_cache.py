@@ -105,7 +105,6 @@ def test_a_saver_waits_for_another_process_and_saves_the_newest_state_when_it_is
     monkeypatch.setattr(cache, "SAVE_INTERVAL_S", 1000)
     monkeypatch.setattr(cache, "CLOSE_S_MAX", 1000)
     saver = Saver(str(path), "flags/")
-    saver.start()
     with open(f"{path}.dkv-lock", "w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         with pytest.raises(BlockingIOError):
@@ -123,7 +122,6 @@ def test_a_saver_warns_once_and_keeps_trying_while_it_cannot_save(path, monkeypa
     monkeypatch.setattr(cache, "SAVE_INTERVAL_S", 0.001)
     path.write_text("mine")
     saver = Saver(str(path), "flags/")
-    saver.start()
     saver.save_soon("c1", token(1), {})
     eventually(lambda: "cannot save its keys" in caplog.text, True)
     path.unlink()

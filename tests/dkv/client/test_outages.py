@@ -1,6 +1,7 @@
 """A client warns once of each outage that lasts, and logs its end and its failed attempts."""
 
 import logging
+import threading
 
 import pytest
 
@@ -16,10 +17,10 @@ class Scene:
         caplog.set_level(logging.INFO, "dkv.client")
         self.now = 0.0
         self._caplog = caplog
-        self._outages = Outages(lambda: self.now)
+        self._outages = Outages(lambda: self.now, threading.RLock())
 
     def open(self, subject=Subject.WATCH):
-        health = Health(self._outages, subject)
+        health = Health(lambda: self._outages, subject)
         health.served()
         return health
 

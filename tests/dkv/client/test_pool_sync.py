@@ -22,7 +22,7 @@ def may_go_on():
 
 @pytest.fixture
 def pool():
-    with closing(pool_sync.Pool()) as pool:
+    with closing(pool_sync.Pool(threading.RLock())) as pool:
         yield pool
 
 

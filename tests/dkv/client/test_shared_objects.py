@@ -1,7 +1,6 @@
 """Threads and tasks that share the clients' objects, as they would share a ``threading.Lock`` or an iterator."""
 
 import asyncio
-import os
 import random
 import sys
 import time
@@ -16,6 +15,7 @@ import pytest
 from dkv.client import AsyncClient, BadArgument, Client, ClientClosed, Locked, LockLost, Retry, Set, Unreachable
 from tests.dkv.client.conftest import Answer
 from tests.dkv.client.interpreter import run_python
+from tests.dkv.client.pretended_fork import as_child
 from tests.dkv.client.store import KEYS, Store
 from tests.system.processes import PATIENCE_S, eventually
 
@@ -317,23 +317,21 @@ def test_closing_the_client_fails_local_lock_waiters_with_client_closed(store, c
     asyncio.run(in_loop())
 
 
-def test_a_forked_child_acquires_an_inherited_lock_object_independently_of_the_parent(store, client, monkeypatch):
-    lock, pid = client.lock("a", timeout=0), os.getpid()
+def test_a_forked_child_acquires_an_inherited_lock_object_independently_of_the_parent(store, client):
+    lock = client.lock("a", timeout=0)
     with lock as parents:
-        with monkeypatch.context() as child:
-            child.setattr(os, "getpid", lambda: pid + 1)
+        with as_child() as pid:
             with lock as own:
                 assert (own.token, parents.is_held) == (2, False)
             with pytest.raises(LockLost, match="forked"):
                 lock.__exit__(None, None, None)
         assert parents.token == 1
-    assert dict(parse_qsl(store.seen[1].path))["label"].endswith(f":{pid + 1}")
+    assert dict(parse_qsl(store.seen[1].path))["label"].endswith(f":{pid}")
 
 
-def test_a_forked_child_can_exit_only_the_lock_blocks_that_it_entered_itself(store, client, monkeypatch):
-    lock, pid = client.lock("a", timeout=0), os.getpid()
-    with lock, monkeypatch.context() as child:
-        child.setattr(os, "getpid", lambda: pid + 1)
+def test_a_forked_child_can_exit_only_the_lock_blocks_that_it_entered_itself(store, client):
+    lock = client.lock("a", timeout=0)
+    with lock, as_child():
         own = in_thread(lock.__enter__)
         with pytest.raises(LockLost, match="forked"):
             lock.__exit__(None, None, None)

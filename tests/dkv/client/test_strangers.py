@@ -70,6 +70,15 @@ def test_a_write_that_a_proxy_routed_to_a_foreign_cluster_has_an_unknown_outcome
     assert isinstance(run.traces[0].end.error, UnknownOutcome)
 
 
+def test_a_client_warns_once_when_it_changes_to_a_new_cluster(connect, node, caplog):
+    client = connect(node.address, timeout=60)
+    for cluster in ("old", "old", "new", "new"):
+        node.script = [Answer(body=VALUE, headers={"X-DKV-Cluster": cluster})]
+        assert client("get", "k") == "v"
+    (message,) = caplog.messages
+    assert "now uses cluster 'new', which has taken over the addresses of 'old'" in message
+
+
 def blocking_set(address, count=1):
     with Client(address, timeout=60, retry=Retry(1)) as client:
         client._session.nodes.cluster = "own"

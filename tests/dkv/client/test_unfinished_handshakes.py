@@ -12,7 +12,7 @@ from types import SimpleNamespace
 import pytest
 import uvloop
 
-from dkv.client import AsyncClient, Client
+from dkv.client import AsyncClient, Client, Retry
 from dkv.client.requests.protocol import Reply, Request
 from dkv.client.requests.steps import TIMED_OUT, Failed, Failure, Send
 from dkv.client.transport import pool_aio, pool_sync, unfinished
@@ -50,6 +50,12 @@ class SlowNode:
         self._threads.append(threading.Timer(after_s, self._serve, (number,)))
         self._threads[-1].start()
 
+    def serve_all(self):
+        """Serve the connections that have come, and give them time to answer while the caller stands still."""
+        for number in range(len(self._threads), self.dials()):
+            self.serve(number)
+        time.sleep(0.004)
+
     def _serve(self, number):
         with suppress(OSError), self._context.wrap_socket(self.connection(number), server_side=True) as sock:
             sock.settimeout(LONG_S)
@@ -79,7 +85,7 @@ class Caller:
         self.is_direct, self._node, self._monkeypatch = True, node, monkeypatch
         self._runner = None if kind is None else asyncio.Runner(loop_factory=kind)
         if self._runner is None:
-            self.pool = pool_sync.Pool()
+            self.pool = pool_sync.Pool(threading.RLock())
             self.pool.tls, self.pool.unfinished.is_direct = tls, lambda: self.is_direct
         else:
             self.pool = self._runner.run(self._make_pool(tls))
@@ -105,7 +111,7 @@ class Caller:
             assert not asyncio.all_tasks(self._runner.get_loop())
             self._runner.close()
             self._runner = None
-            self.pool = pool_sync.Pool()
+            self.pool = pool_sync.Pool(threading.RLock())
 
 
 @pytest.fixture
@@ -180,6 +186,28 @@ def test_closing_a_client_closes_its_kept_handshakes(slow, caller):
     assert slow.is_closed(0)
 
 
+@pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
+@pytest.mark.slow
+def test_closing_an_async_client_at_any_step_of_a_handshake_reports_no_error(slow, pki, new_loop):
+    async def close_after(steps):
+        async with AsyncClient(slow.address, LONG_S, retry=Retry(1), ca=pki.trusting()) as client:
+            call = asyncio.create_task(client.get("k"))
+            for _ in range(steps):
+                await asyncio.sleep(0)
+                slow.serve_all()
+            was_done = call.done()
+            call.cancel()
+        await asyncio.gather(call, return_exceptions=True)
+        return was_done
+
+    errors = []
+    with asyncio.Runner(loop_factory=new_loop) as runner:
+        runner.get_loop().set_exception_handler(lambda _, context: errors.append(context))
+        assert any(runner.run(close_after(steps)) for steps in range(200)), "no call has got beyond its handshake"
+        runner.run(asyncio.sleep(SHORT_S))
+    assert errors == []
+
+
 def test_a_continued_handshake_still_verifies_the_certificate(slow, caller, tmp_path):
     assert caller.ask(SHORT_S) == GAVE_UP
     (tmp_path / "other").mkdir()
@@ -227,7 +255,7 @@ def test_a_watch_continues_its_handshake(slow, pki, monkeypatch, kind):
 
 def test_a_connection_that_was_made_too_late_for_its_request_serves_the_next_one(slow, pki, monkeypatch):
     monkeypatch.setattr("dkv.client.requests.steps.CONNECT_TIMEOUT_S", LONG_S)
-    pool = pool_sync.Pool()
+    pool = pool_sync.Pool(threading.RLock())
     pool.tls = pki.trusting()
     exchanges = []
     pool.begin(Send(slow.address, Request("PUT", "/"), LONG_S, wake_s=1.0, cluster="c"), exchanges)

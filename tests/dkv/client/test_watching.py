@@ -20,9 +20,9 @@ from dkv.client.requests.protocol import Reply
 from dkv.client.requests.steps import Raise, Wait
 from dkv.client.transport.dialling import dial
 from dkv.client.watches.watching import (
-    ADVISED_S,
     AWAY_S,
     BLOCK_BYTES_MAX,
+    BRIEF_ATTEMPT_S,
     REPLACED_S,
     SILENCE_S,
     WELL_S,
@@ -145,12 +145,12 @@ def test_a_watch_goes_to_the_node_that_it_was_sent_to_but_leaves_it_soon_if_it_h
     watch.opened(0.0)
     watch.broke("it stops", 60.0, next_node=advised)
     second = watch.next_step(60.0)
-    assert (second.node, second.timeout_s) == (advised, ADVISED_S)
-    watch.broke("TimeoutError", 60.0 + ADVISED_S)
-    assert isinstance(watch.next_step(60.0 + ADVISED_S), Wait)
+    assert (second.node, second.timeout_s) == (advised, BRIEF_ATTEMPT_S)
+    watch.broke("TimeoutError", 60.0 + BRIEF_ATTEMPT_S)
+    assert isinstance(watch.next_step(60.0 + BRIEF_ATTEMPT_S), Wait)
     third = watch.next_step(62.0)
     assert third.node != advised
-    assert third.timeout_s > ADVISED_S
+    assert third.timeout_s > BRIEF_ATTEMPT_S
 
 
 def test_arguments_are_checked_before_anything_is_sent() -> None:

@@ -157,7 +157,7 @@ def test_calls_take_over_the_connection_of_a_probe_only_if_the_node_still_serves
     node = (start if version is None else released(version, start, tmp_path))("n1")
     node.put("k", "v")
     address = node.ready["rest"]
-    with closing(Pool()) as pool:
+    with closing(Pool(threading.RLock())) as pool:
         assert pool.exchange(probes.probe_of(address, "/nodes", {}, PATIENCE_S)).status == 200
         assert pool.exchange(Send(address, Request("GET", "/v1/kv/k"), PATIENCE_S)).status == 200
         assert len(pool._idle[address] + pool._idle_probes[address]) == connections
