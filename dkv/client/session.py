@@ -7,6 +7,7 @@ Invariant: with ``read_your_writes``, every read asks for a state at least as ne
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable, Sequence
 from copy import copy
 from dataclasses import dataclass
@@ -122,6 +123,8 @@ class Session:
         self.process = process
         self.index = 0
         self.scans = OpenScans()
+        self.unserved_wait = -math.inf, 0
+        """When a mirror last ended its first wait without any node serving it, and ``Nodes.served_count`` then."""
         self.timeout_s = arguments.timeout("timeout", timeout_s)
         self._level = level
         self._retry = retry or Retry()

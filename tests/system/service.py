@@ -24,7 +24,7 @@ from pathlib import Path
 
 from dkv.client import AsyncClient, Client, DkvError
 
-FEATURES = ("call", "watch", "mirror", "cached mirror", "lock", "election", "ephemeral key")
+FEATURES = ("call", "watch", "mirror", "cached mirror", "fallback mirror", "lock", "election", "ephemeral key")
 LIFE_S = 120
 
 
@@ -40,6 +40,7 @@ class Service:
             "watch": lambda: client.watch("flags/"),
             "mirror": lambda: client.mirror("flags/"),
             "cached mirror": lambda: client.mirror("flags/", cache=folder / "flags.cache"),
+            "fallback mirror": lambda: client.mirror("flags/", fallback={"flags/fallback": "on"}),
             "lock": lambda: client.lock(f"own/{kind}/lock", ttl=lock_ttl_s, timeout=2),
             "election": lambda: client.election(f"own/{kind}/leader").campaign("me", ttl=lock_ttl_s, timeout=2),
             "ephemeral key": lambda: client.ephemeral(f"own/{kind}/up", "yes", ttl=2),

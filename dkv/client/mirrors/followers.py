@@ -10,8 +10,8 @@ import math
 import random
 import threading
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from msgspec.structs import replace
@@ -21,6 +21,7 @@ from dkv.client.locking import locks
 from dkv.client.mirrors import cache
 from dkv.client.mirrors.following import Following
 from dkv.client.mirrors.loading import Values
+from dkv.client.mirrors.saver import Saver
 from dkv.client.mirrors.steps import Ask, ChangeClient, OpenWatch, Pause, ReadWatch, Step
 from dkv.client.open_waits import Waits
 from dkv.client.outages import Health, Subject
@@ -31,12 +32,13 @@ if TYPE_CHECKING:
     import asyncio
 
     from dkv.client.requests.calls import Call
+    from dkv.client.session import Session
     from dkv.client.watches.watch_aio import AsyncWatch
     from dkv.client.watches.watch_sync import Watch
     from dkv.client.watches.watching import MirrorTerms
 
 FRESH_S = 4.0
-"""How long a mirror that has older keys, from its cache or its parent process, waits for the cluster's.
+"""How long a mirror that has older keys, from its cache, fallback or parent process, waits for the cluster's.
 
 The manual promises 5 s. A load may take 3 s at a node of 0.17, which tells its position only with a heartbeat.
 """
@@ -52,6 +54,9 @@ class Source[W](Protocol):
     """What a mirror uses of its client, whose watches are of type ``W``. An ``AsyncClient``'s results are awaitable."""
 
     _clock: Callable[[], float]
+
+    @property
+    def _session(self) -> Session: ...
 
     def _health(self, subject: Subject) -> Health: ...
 
@@ -75,7 +80,7 @@ class Follower[W]:
         self._given = given
         self.client = client
         self._path = path
-        self.saver = None if path is None else cache.Saver(path, prefix)
+        self.saver = None if path is None else Saver(path, prefix)
         health = client._health(Subject.MIRROR)
         rng = random.SystemRandom()
         self.state = Following(prefix, health, client._clock, lambda: locks.now(), rng, self._notify, self._save)
@@ -83,6 +88,27 @@ class Follower[W]:
     def read_cache(self) -> None:
         if self._path is not None and (saved := cache.load(self._path, self.prefix)) is not None:
             self.state.begin_from_file(self._path, saved.keys(), saved.age_s())
+
+    @contextmanager
+    def entering(self, fallback: Values | None) -> Iterator[None]:
+        """Surround the wait for the first load with what precedes it, and with the beginning of the program's block.
+
+        With older keys to show, the wait is skipped if another mirror of the client has just waited in vain.
+        """
+        self.read_cache()
+        if self.state.snapshot is None and fallback is not None:
+            self.state.begin_from_fallback(fallback)
+        session = self.client._session
+        served_before = session.nodes.served_count
+        waited_at, served_then = session.unserved_wait
+        is_in_vain = served_then == served_before and time.monotonic() - waited_at < RECENT_S
+        skips_wait = is_in_vain and self.state.snapshot is not None
+        if skips_wait:
+            self.state.stop_waiting()
+        yield
+        if not skips_wait and self.state.trouble is not None and session.nodes.served_count == served_before:
+            session.unserved_wait = time.monotonic(), served_before
+        self.state.begin_block()
 
     def _notify(self) -> None:
         raise NotImplementedError
@@ -199,7 +225,7 @@ class ThreadFollower(Follower["Watch"]):
     def _take_later_cache(self) -> None:
         """Take the keys that the parent or another child has saved since the fork."""
         if self._path is not None and (saved := cache.load(self._path, self.prefix, warns=False)) is not None:
-            self.state.take_if_later(saved.keys(), saved.age_s())
+            self.state.take_if_later(self._path, saved.keys(), saved.age_s())
 
     def _take(self, step: Step) -> object:
         match step:

@@ -57,11 +57,24 @@ def text(name: str, value: object) -> str:
 
 
 def file_path(name: str, value: object) -> str:
-    """Return the absolute path that ``value`` names, with links resolved, or raise ``BadArgument``."""
+    """Return the absolute path that ``value`` names, or raise ``BadArgument``."""
     path = os.fspath(value) if isinstance(value, os.PathLike) else value
     if not isinstance(path, str) or not path or "\0" in path:
         raise BadArgument(f"{name} is {_shown(value)}, but must be the path of a file. Nothing was sent.")
-    return os.path.realpath(os.path.expanduser(path))
+    path = os.path.expanduser(path)
+    return path if os.path.isabs(path) else os.path.join(os.getcwd(), path)  # ``abspath`` would misread "link/..".
+
+
+def keys_under(name: str, prefix: str, value: object) -> dict[str, str | bytes]:
+    """Return a copy of a mapping whose keys begin with ``prefix``, or raise ``BadArgument``."""
+    if not isinstance(value, Mapping):
+        raise BadArgument(f"{name} is {_kind(value)}, but must be a mapping of keys to values. Nothing was sent.")
+    for key, each in value.items():
+        if not text(f"a key of {name}", key).startswith(prefix):
+            raise BadArgument(f"{name} has the key {key!r}, but its keys must begin with {prefix!r}. Nothing was sent.")
+        if not isinstance(each, str | bytes):
+            raise BadArgument(f"{name}[{key!r}] is {_kind(each)}, but must be text or bytes. Nothing was sent.")
+    return dict(value)
 
 
 def value_of(name: str, value: object) -> tuple[str, str | None]:

@@ -97,8 +97,8 @@ class Driver:
     def watch(self, prefix: str) -> Future[Any]:
         return self._enter(lambda: self.client.watch(prefix))
 
-    def mirror(self, prefix: str) -> Future[Any]:
-        return self._enter(lambda: self.client.mirror(prefix))
+    def mirror(self, prefix: str, **options: Any) -> Future[Any]:
+        return self._enter(lambda: self.client.mirror(prefix, **options))
 
     def _enter(self, make: Callable[[], Any]) -> Future[Any]:
         def enter() -> Any:

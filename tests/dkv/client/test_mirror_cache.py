@@ -1,13 +1,20 @@
 """The file in which a mirror saves its keys."""
 
+import errno
 import fcntl
 import os
+import time
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 
 from dkv.client import BadArgument, Client
-from dkv.client.mirrors import cache
-from dkv.client.mirrors.cache import NotOurs, Saved, Saver
+from dkv.client.mirrors import cache, cache_files
+from dkv.client.mirrors.cache import Saved
+from dkv.client.mirrors.cache_files import NotOurs
+from dkv.client.mirrors.saver import Saver
 from dkv.store.cursors import Cursor, Position, encode_cursor
 from tests.system.processes import eventually
 
@@ -102,8 +109,8 @@ def test_a_file_that_dkv_did_not_write_is_never_replaced(path, make):
 
 
 def test_a_saver_waits_for_another_process_and_saves_the_newest_state_when_it_is_closed(path, monkeypatch):
-    monkeypatch.setattr(cache, "SAVE_INTERVAL_S", 1000)
-    monkeypatch.setattr(cache, "CLOSE_S_MAX", 1000)
+    monkeypatch.setattr("dkv.client.mirrors.saver.SAVE_INTERVAL_S", 1000)
+    monkeypatch.setattr("dkv.client.mirrors.saver.CLOSE_S_MAX", 1000)
     saver = Saver(str(path), "flags/")
     with open(f"{path}.dkv-lock", "w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -119,7 +126,7 @@ def test_a_saver_waits_for_another_process_and_saves_the_newest_state_when_it_is
 
 
 def test_a_saver_warns_once_and_keeps_trying_while_it_cannot_save(path, monkeypatch, caplog):
-    monkeypatch.setattr(cache, "SAVE_INTERVAL_S", 0.001)
+    monkeypatch.setattr("dkv.client.mirrors.saver.SAVE_INTERVAL_S", 0.001)
     path.write_text("mine")
     saver = Saver(str(path), "flags/")
     saver.save_soon("c1", token(1), {})
@@ -134,3 +141,148 @@ def test_a_saver_warns_once_and_keeps_trying_while_it_cannot_save(path, monkeypa
 def test_a_cache_must_be_a_path(wrong):
     with pytest.raises(BadArgument, match="path of a file"):
         Client("127.0.0.1:1").mirror("flags/", cache=wrong)
+
+
+def test_a_time_in_the_future_counts_as_now_and_is_corrected_by_the_next_save(path):
+    future = Saved("flags/", "c1", token(5), time.time() + 3600, {})
+    cache.store(str(path), future)
+    assert cache.load(str(path), "flags/").age_s() == 0
+    cache.store(str(path), saved(5))
+    assert cache.load(str(path), "flags/") == saved(5)
+
+
+@pytest.mark.parametrize(("size_bytes", "interval_s"), [(400_000, 0), (12_000_000, 30), (10**9, 50)])
+def test_a_large_file_is_saved_less_often_but_at_least_once_a_minute(path, size_bytes, interval_s):
+    path.touch()
+    os.truncate(path, size_bytes)
+    assert cache.interval_s(str(path)) == interval_s
+
+
+@pytest.mark.parametrize(("age_s", "is_saved"), [(0, False), (60, True), (-3600, True)])
+def test_a_large_file_waits_for_the_interval_since_the_save_of_any_process(path, monkeypatch, age_s, is_saved):
+    monkeypatch.setattr(cache, "BYTES_PER_S", 1)
+    cache.store(str(path), saved(5))
+    os.utime(path, (0, time.time() - age_s))
+    with suppress(cache.TooSoon):
+        cache.store(str(path), saved(6), is_paced=True)
+    assert cache.load(str(path), "flags/") == saved(6 if is_saved else 5)
+
+
+def test_a_saver_holds_a_large_file_back_until_it_is_closed(path, monkeypatch, caplog):
+    monkeypatch.setattr(cache, "BYTES_PER_S", 1)
+    monkeypatch.setattr("dkv.client.mirrors.saver.CLOSE_S_MAX", 1000)
+    cache.store(str(path), saved(5))
+    tried = []
+    check_pace = cache._check_pace
+    monkeypatch.setattr(cache, "_check_pace", lambda path: tried.append(path) or check_pace(path))
+    saver = Saver(str(path), "flags/")
+    saver.save_soon("c1", token(6), {})
+    eventually(lambda: len(tried), 1)
+    assert cache.load(str(path), "flags/") == saved(5)
+    saver.close()
+    assert (cache.load(str(path), "flags/").values, caplog.messages) == ({}, [])
+
+
+@pytest.mark.parametrize("revision", [5, 6], ids=["nothing to save", "a change"])
+def test_a_leftover_part_is_removed_whatever_it_holds(path, revision):
+    cache.store(str(path), saved(5))
+    path.with_suffix(".dkv-new").write_bytes(bytes(100))
+    cache.store(str(path), saved(revision))
+    assert sorted(os.listdir(path.parent)) == ["flags", "flags.dkv-lock"]
+    assert cache.load(str(path), "flags/") == saved(revision)
+
+
+def test_a_failed_save_leaves_no_part_behind(path, monkeypatch):
+    def fail(descriptor):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(cache_files.linux, "sync", fail)
+    with pytest.raises(OSError, match="No space"):
+        cache.store(str(path), saved())
+    assert os.listdir(path.parent) == ["flags.dkv-lock"]
+
+
+@pytest.mark.parametrize(("mode", "counts"), [(0o600, True), (0o664, True), (0o666, False)])
+def test_a_file_that_everyone_may_write_counts_as_no_cache_and_is_replaced(path, caplog, mode, counts):
+    cache.store(str(path), saved(9))
+    path.chmod(mode)
+    assert cache.load(str(path), "flags/") == (saved(9) if counts else None)
+    assert ("every user may write flags" in caplog.text) != counts
+    cache.store(str(path), saved(5))
+    assert cache.load(str(path), "flags/") == saved(9 if counts else 5)
+
+
+def test_own_links_are_followed_also_to_a_missing_file(tmp_path):
+    (tmp_path / "folder" / "deeper").mkdir(parents=True)
+    (tmp_path / "alias").symlink_to("folder/deeper")
+    (tmp_path / "folder" / "first").symlink_to("../second")
+    (tmp_path / "second").symlink_to(tmp_path / "flags")
+    assert cache.locate(f"{tmp_path}/alias/../first", "") == str(tmp_path.resolve() / "flags")
+
+
+ROOT, SERVICE, OWNER, STRANGER = 0, 60001, 60002, 60003
+
+
+@pytest.fixture
+def folder():
+    """A folder that every user can reach."""
+    if os.geteuid() != ROOT:
+        pytest.skip("it takes root to act as several users")
+    with TemporaryDirectory(dir="/tmp") as name:
+        yield Path(name)
+
+
+@contextmanager
+def acting_as(user):
+    os.seteuid(user)
+    try:
+        yield
+    finally:
+        os.seteuid(ROOT)
+
+
+@pytest.mark.root
+@pytest.mark.parametrize("user", [ROOT, SERVICE, OWNER, STRANGER])
+@pytest.mark.parametrize("owned", ["flags", "link"])
+def test_a_file_or_a_link_counts_only_if_this_user_root_or_the_folders_owner_owns_it(folder, caplog, user, owned):
+    cache.store(str(folder / "flags"), saved())
+    (folder / "link").symlink_to("flags")
+    (folder / "flags").chmod(0o644)
+    folder.chmod(0o1777)
+    os.chown(folder, OWNER, -1)
+    os.lchown(folder / owned, user, -1)
+    with acting_as(SERVICE):
+        path = cache.locate(str(folder / "link"), "flags/")
+        assert (path and cache.load(path, "flags/")) == (None if user == STRANGER else saved())
+    assert (f"belongs to user {STRANGER}" in caplog.text) == (user == STRANGER)
+
+
+@pytest.mark.root
+def test_root_gives_the_cache_and_its_lock_to_the_folders_owner_and_not_to_the_earlier_files(folder):
+    cache.store(str(folder / "flags"), saved(5))
+    os.chown(folder / "flags", STRANGER, -1)
+    os.chown(folder, SERVICE, -1)
+    cache.store(str(folder / "flags"), saved(6))
+    assert {each.name: each.stat().st_uid for each in folder.iterdir()} == {"flags": SERVICE, "flags.dkv-lock": SERVICE}
+
+
+@pytest.mark.root
+def test_root_does_not_give_away_another_file_that_is_linked_as_the_lock(folder):
+    (folder / "precious").touch()
+    os.link(folder / "precious", folder / "flags.dkv-lock")
+    os.chown(folder, SERVICE, -1)
+    cache.store(str(folder / "flags"), saved())
+    assert (folder / "precious").stat().st_uid == ROOT
+
+
+@pytest.mark.root
+@pytest.mark.parametrize("owner", [SERVICE, OWNER])
+def test_an_unreadable_file_is_renamed_only_in_the_services_own_folder_and_never_overwritten(folder, owner):
+    path = str(folder / "flags")
+    cache.store(path, saved(5))
+    folder.chmod(0o777)
+    os.chown(folder, owner, -1)
+    with acting_as(SERVICE), suppress(PermissionError):
+        cache.store(path, saved(6))
+    found = [cache.load(str(each), "flags/") for each in sorted(folder.iterdir()) if "lock" not in each.name]
+    assert found == ([saved(6), saved(5)] if owner == SERVICE else [saved(5)])

@@ -227,6 +227,23 @@ def test_a_watch_reports_a_problem_after_repeated_failures_until_a_stream_stays_
     assert watch.trouble(100.0) is None
 
 
+@pytest.mark.parametrize(
+    ("code", "fails_next", "has_trouble"),
+    [("SHUTTING_DOWN", False, False), ("SHUTTING_DOWN", True, True), ("NO_LEADER", False, True)],
+)
+def test_the_stops_of_a_rolling_restart_are_no_trouble_unless_resuming_fails(code, fails_next, has_trouble):
+    reader = StreamReader()
+    reader.feed(b'event: end\ndata: {"error": "It ends.", "code": "%s"}\n\n' % code.encode())
+    watch = watching()
+    watch.next_step(0.0)
+    for now in (0.0, 3.0, 6.0):
+        watch.opened(now)
+        watch.broke(reader.end, now + 3, has_stopped=reader.has_stopped)
+    if fails_next:
+        watch.broke("timed out", 11.0, has_stopped=reader.has_stopped)
+    assert (watch.trouble(11.0) is not None) == has_trouble
+
+
 @pytest.mark.parametrize(("header", "silence_s"), [("3", 9.0), *((odd, SILENCE_S) for odd in ("", "0", "nan", "1e9"))])
 def test_the_heartbeat_header_sets_the_silence_timeout_of_a_watch(header: str, silence_s: float) -> None:
     watch = watching()

@@ -34,7 +34,7 @@ TABLE = {
     "restore":       ("WrongCluster", REPLACED, REPLACED, REPLACED, LOST,    REPLACED),
     "revoked":       (REFUSED,        REFUSED,  REFUSED,  REFUSED,  LOST,    REFUSED),
 }
-"""What each feature shows once the cluster serves again. An election is as a lock."""
+"""What each feature shows once the cluster serves again. An election is as a lock, and a fallback as a cache."""
 # fmt: on
 
 
@@ -91,7 +91,7 @@ class Life:
 
     def begin(self, lock_ttl_s=3):
         self.start_services(lock_ttl_s)
-        for feature in ("watch", "mirror", "cached mirror", "lock", "election", "ephemeral key"):
+        for feature in ("watch", "mirror", "cached mirror", "fallback mirror", "lock", "election", "ephemeral key"):
             self.wait_for(feature, lambda shown: shown != "opening")
 
     def let_ten_minutes_pass(self):
@@ -112,6 +112,7 @@ class Life:
             "election": "held" if lock == WORKS else lock,
             "ephemeral key": [None, False] if key == WORKS else [key, key == "ClusterReplaced"],
         }
+        wanted["fallback mirror"] = wanted["cached mirror"]
         if key == "Unreachable":  # Entering has raised.
             wanted |= {"mirror": mirror, "ephemeral key": key}
         for kind in kinds or self.kinds:
@@ -140,7 +141,7 @@ def test_each_feature_works_or_reports_an_error_after_a_fork(life):
     child = TABLE["fork, child"]
     life.check(child, "child", ["threads", "gevent"])
     life.check((*child[:2], "ClientClosed", "ClientClosed", *child[4:]), "child", ["asyncio"])
-    assert (life.folder / "asyncio.log").read_text().count("forked child") == 2, "each mirror warns once"
+    assert (life.folder / "asyncio.log").read_text().count("forked child") == 3, "each mirror warns once"
 
 
 def test_each_feature_works_or_reports_an_error_after_a_start_without_the_cluster(life):
@@ -149,6 +150,7 @@ def test_each_feature_works_or_reports_an_error_after_a_start_without_the_cluste
     life.stop_node()
     life.begin()
     life.wait_for("cached mirror", lambda shown: shown == ["Unreachable", "flags/0"])
+    life.wait_for("fallback mirror", lambda shown: shown == ["Unreachable", "flags/fallback"])
     life.start_node()
     life.add_flag()
     life.check(TABLE["no cluster"])

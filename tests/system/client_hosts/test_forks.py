@@ -139,8 +139,8 @@ fork(lambda: expect((flags["flag"], type(flags.trouble).__name__), ("old", "Clie
 
 def test_a_daemon_saves_its_cache_although_its_parent_has_ended_during_a_save(run):
     run("""
-import fcntl
-saving = cache._locked(path + ".dkv-lock")
+from dkv.client.mirrors import cache_files
+saving = cache_files.locked(path)
 saving.__enter__()
 parent = os.getpid()
 if os.fork():

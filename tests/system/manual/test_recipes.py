@@ -145,6 +145,16 @@ def test_the_web_server_recipe_serves_new_flags_in_every_worker_and_starts_durin
         eventually(answers, {"The banner is blue."})
 
 
+def test_the_web_server_recipe_starts_without_cluster_and_cache_so_that_its_test_passes(tmp_path):
+    (_, application), (_, test) = CODE.findall(WEB_SERVER)
+    (tmp_path / "app.py").write_text(application)
+    (tmp_path / "test_app.py").write_text(test)
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        environment = {**os.environ, "DKV_NODES": f"127.0.0.1:{unused.getsockname()[1]}"}
+        subprocess.run([sys.executable, "-m", "pytest"], cwd=tmp_path, env=environment, check=True, timeout=PATIENCE_S)
+
+
 @pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
 def test_the_manuals_curl_command_keeps_waiting_for_a_key_through_a_node_restart(start):
     node = start("n1")
