@@ -14,6 +14,7 @@ import math
 import os
 import socket
 import struct
+import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -145,14 +146,18 @@ def give_up_after(sock: Any, unacknowledged_ms: int) -> None:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, unacknowledged_ms)
 
 
+_TCP_NOTSENT_LOWAT: Final = getattr(socket, "TCP_NOTSENT_LOWAT", 25 if sys.platform == "linux" else None)
+"""A Python that was built with old headers, as conda's is, lacks the name. Linux has had the option since 3.12."""
+
+
 def limit_unsent(sock: Any, size_bytes: int) -> None:
     """Make the kernel accept no more data on ``sock`` while ``size_bytes`` are still unsent.
 
     Unlike a small send buffer, this limit does not slow down a link with a long round trip.
     """
-    if hasattr(socket, "TCP_NOTSENT_LOWAT"):
+    if _TCP_NOTSENT_LOWAT is not None:
         with suppress(OSError):  # The connection was reset, which the next write will show.
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, size_bytes)
+            sock.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, size_bytes)
 
 
 # ---- Clocks

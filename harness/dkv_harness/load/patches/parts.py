@@ -15,7 +15,7 @@ from typing import Any
 
 import locust
 
-LOWEST = "2.42.4"
+LOWEST = "2.49.0"
 NEWEST = "2.49.0"
 """The oldest and the newest version of Locust with which dkv was tested."""
 PARTS = {
