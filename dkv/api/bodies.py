@@ -97,6 +97,13 @@ class PlainSet(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     val: Annotated[str, msgspec.Meta(max_length=VALUE_BYTES_MAX // 4)]
 
 
+class DeletedBody(msgspec.Struct, gc=False):
+    """The number of deleted keys, and the revision of their deletion, which is 0 if there were none."""
+
+    deleted: int
+    revision: int
+
+
 class TxnReplies(msgspec.Struct):
     """The part of a transaction's reply that a forwarding node decodes."""
 

@@ -15,11 +15,15 @@ from collections.abc import Callable
 from enum import StrEnum
 from typing import Any, Final
 
+import msgspec
+
 from dkv.api.admission.bulk import Bulk
 from dkv.api.admission.limits import REQUEST_ID_CHARS_MAX, Admission, Limits
+from dkv.api.bodies import DeletedBody
 from dkv.api.cors import Cors
 from dkv.api.envelope import Envelope
-from dkv.api.exchange import Exchange
+from dkv.api.exchange import FORWARDED_BY, Exchange
+from dkv.api.plans import KEYS_TARGET
 from dkv.api.proxies import TrustedProxies
 from dkv.api.response import Response
 from dkv.errors import (
@@ -42,6 +46,9 @@ from dkv.runtime.metrics import Metrics
 _logger = logging.getLogger("dkv.api")
 
 _REQUEST_ID: Final = re.compile(rf"[!-~]{{1,{REQUEST_ID_CHARS_MAX}}}", re.ASCII)
+
+LOGGED_DELETION_KEYS_MIN: Final = 100
+"""The deletion of a prefix is logged if it removes at least this many keys."""
 
 
 class OnFollower(StrEnum):
@@ -137,9 +144,10 @@ class Handling:
         return self._bug(exchange, error)
 
     def finish(self, exchange: Exchange, response: Response) -> Response:
-        """Add CORS headers to the response, count it in the metrics, and log it if it is slow or a 5xx.
+        """Add CORS headers to the response, count it in the metrics, and log it if necessary.
 
-        If the node is stopping, the response is also marked to close its connection.
+        Slow requests, 5xx responses and large deletions are logged. If the node is stopping, the response is also
+        marked to close its connection.
         """
         if self.admission.draining or self.admission.stops_announced:
             response.closes = True
@@ -149,7 +157,35 @@ class Handling:
         exchange.meter.observe(exchange.method, response.status, duration_s)
         if response.status >= 500 or duration_s > self._slow_request_s:
             self._complain(exchange, response, now)
+        if exchange.method == "DELETE" and exchange.meter.template == KEYS_TARGET and response.status == 200:
+            self._note_deletion(exchange, response, now)
         return response
+
+    def _note_deletion(self, exchange: Exchange, response: Response, now: float) -> None:
+        """Log the deletion of a prefix, if it has removed many keys.
+
+        The count is taken from the response, so that a node which has forwarded the request logs it too. Only that node
+        knows the client's address.
+        """
+        try:
+            deleted = msgspec.json.decode(response.body, type=DeletedBody).deleted
+        except msgspec.DecodeError:  # Another program answered at the leader's address.
+            return
+        if deleted < LOGGED_DELETION_KEYS_MIN:
+            return
+        fields = _client_fields(exchange)
+        if node := exchange.headers.get(FORWARDED_BY):
+            fields["forwarded_by"] = node[:64]
+        self._complaints.note(
+            now,
+            logging.INFO,
+            "prefix deleted",
+            prefix=exchange.parameters.get("prefix"),
+            deleted=deleted,
+            token=exchange.grant.name,
+            request_id=exchange.request_id,
+            **fields,
+        )
 
     def _note_refusal(self, exchange: Exchange, error: DkvError) -> None:
         self._complaints.note(

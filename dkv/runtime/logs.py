@@ -65,7 +65,7 @@ class Reminders:
 
 
 class Complaints:
-    """A rate-limited log for slow, failed (5xx) and denied requests, with at most ``LINES_PER_SECOND`` lines a second.
+    """A rate-limited log for requests, such as slow or failed ones, with at most ``LINES_PER_SECOND`` lines a second.
 
     An election under load causes thousands of 503s per second, and logging each would prolong the election. The next
     line that is written says how many were suppressed. The metrics count all requests.

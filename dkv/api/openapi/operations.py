@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from dkv.api.bodies import CommandBody, DeleteBody, DetailedReply, PutBody
+from dkv.api.bodies import CommandBody, DeleteBody, DeletedBody, DetailedReply, PutBody
 from dkv.api.openapi.document import OperationDoc
 from dkv.api.plans import BY_KEY, COMMAND, WATCH
 from dkv.api.response import BYTES, EVENTS, HTML, JSON, TEXT
@@ -146,7 +146,7 @@ KEYS: Final[Mapping[str, OperationDoc]] = {
         parameters=scans.DELETE_PARAMETERS,
         required=("prefix",),
         headers=WRITES,
-        answer=scans.DeletedBody,
+        answer=DeletedBody,
         answered={"deleted": {"deleted": 3, "revision": 11}},
         errors=(*WRITE, UpgradePending),
     ),

@@ -15,10 +15,12 @@ import msgspec
 from dkv.api.admission import costs
 from dkv.api.admission.bulk import Bulk
 from dkv.api.admission.limits import Limits
+from dkv.api.bodies import DeletedBody
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import IDEMPOTENCY_KEY, Exchange
 from dkv.api.guard import Guard
 from dkv.api.item_cache import ItemCache
+from dkv.api.plans import KEYS_TARGET
 from dkv.api.replies import BASE64, check_id
 from dkv.api.response import Response
 from dkv.api.routing import Need, Resource
@@ -31,8 +33,6 @@ from dkv.kv.stored_page import StoredPage
 from dkv.kv.structs import Page
 from dkv.store.contract import Scan
 from dkv.store.store import Store
-
-KEYS_TARGET: Final = "/v1/kv"
 
 PARAMETERS: Final = frozenset(
     {"prefix", "after", "limit", "keys", "level", "freshness", "token", "snapshot", "last", "delimiter"}
@@ -81,13 +81,6 @@ class CountBody(msgspec.Struct, gc=False):
     """The number of keys."""
 
     count: int
-
-
-class DeletedBody(msgspec.Struct, gc=False):
-    """The number of deleted keys, and the revision of their deletion, which is 0 if there were none."""
-
-    deleted: int
-    revision: int
 
 
 _UNSET: Final = msgspec.UNSET
