@@ -1,19 +1,23 @@
 """The difference between the stored keys and the keys of a file, for ``dkv import --replace``. Pure.
 
 Invariant: after the commands of a difference, the stored keys are those of the file, each with the file's value and
-TTL. No command touches a key that was equal already.
+TTL. No command touches a key that was equal already. The exception is a key that expires before it is renewed: the
+caller must add that one afterwards.
 """
 
 from __future__ import annotations
 
 from base64 import b64decode, b64encode
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
+from typing import Final
 
 import msgspec
 
 from dkv.client.requests.calls import Command
 from dkv.client.requests.scans import Item
+
+SEPARATORS: Final = ("/", ":")
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +43,22 @@ class Change:
     new: Content | None
 
     @property
+    def is_renewal(self) -> bool:
+        """Whether the key has the same value, and a TTL, on both sides."""
+        if self.old is None or self.new is None:
+            return False
+        return self.old.value == self.new.value and None not in (self.old.ttl_s, self.new.ttl_s)
+
+    @property
     def command(self) -> Command:
+        """The command to send. A renewal keeps the revision, by which a program recognises its ephemeral key."""
+        if self.new is not None and self.is_renewal:
+            return {"cmd": "renew", "key": self.key, "ttl": self.new.ttl_s}
+        return self._set_or_delete
+
+    @property
+    def _set_or_delete(self) -> Command:
+        """The command that has the wanted result whatever the key holds."""
         if self.new is None:
             return {"cmd": "delete", "key": self.key}
         command: Command = {"cmd": "set", "key": self.key, "val": self.new.value}
@@ -52,7 +71,7 @@ class Change:
     @property
     def size_bytes(self) -> int:
         """The size of this change as a line of a file, which is what the limit of an atomic import counts."""
-        line = self.command
+        line = self._set_or_delete
         del line["cmd"]
         return len(msgspec.json.encode(line)) + 1
 
@@ -93,3 +112,9 @@ def difference_of(stored: Iterable[Item], wanted: Mapping[str, Content]) -> Diff
             changes.append(Change(item.key, old, new))
     changes += [Change(key, None, new) for key, new in missing.items()]
     return Difference(sorted(changes, key=lambda change: change.key), unchanged)
+
+
+def folder_of(prefix: str, keys: Collection[str]) -> str:
+    """Return ``prefix`` with the separator that follows it in all ``keys``, or without one if there is none."""
+    folders = (prefix + separator for separator in SEPARATORS)
+    return next((folder for folder in folders if all(key.startswith(folder) for key in keys)), prefix)

@@ -1,11 +1,10 @@
-"""Reads the input of ``dkv import`` in UTF-8 or UTF-16, and recognises files in other formats, such as etcd's."""
+"""Reads the lines of an export, which are the input of ``dkv import``, in UTF-8 or UTF-16."""
 
 from __future__ import annotations
 
 import codecs
 import io
 import json
-import re
 from base64 import b64decode
 from collections.abc import Iterator
 from functools import partial
@@ -21,44 +20,15 @@ from dkv.notation import quoted
 LINE_BYTES_MAX: Final = 16 * 1024 * 1024
 """The limit for one line. The largest value takes 12 MiB of JSON if every character is escaped."""
 
-SAMPLE_BYTES: Final = 64 * 1024
-"""How many bytes at the start of a file are searched for signs of another format.
+BUFFER_BYTES: Final = 64 * 1024
 
-These signs occur before the file's first value.
+INCOMPLETE: Final = b'{"incomplete_export":true}'
+"""The last line of an export that has failed or was interrupted.
+
+Every version of ``dkv import`` refuses its field. It is valid JSON, so that a filter such as ``jq`` can pass it on.
 """
 
-_TO_LINE: Final = 'val: (.value // ""), encoding: "base64", type: "text"'
-FROM_ETCD: Final = f".kvs[] | {{key: (.key | @base64d), {_TO_LINE}}}"
-FROM_CONSUL: Final = f".[] | {{key, {_TO_LINE}}}"
-"""jq programs that convert an export of etcd or Consul into lines for ``dkv import``."""
-
-_BY_ETCDCTL: Final = f"etcdctl get '' --prefix -w json | jq -c '{FROM_ETCD}' | dkv import"
-_BY_CONSUL: Final = f"consul kv export | jq -c '{FROM_CONSUL}' | dkv import"
-
-_FOREIGN: Final = (
-    (rb"\A\x1f\x8b", "compressed by gzip. Unpack it: gunzip < FILE | dkv import"),
-    (rb"(?s)\A.{16}\xed\xda\x0c\xed", f"a snapshot of etcd. Restore it to an etcd, and then run: {_BY_ETCDCTL}"),
-    (
-        rb'"header"\s*:\s*\{\s*"cluster_id"|"kvs"\s*:\s*\[',
-        f"an export of etcd. Convert it: jq -c '{FROM_ETCD}' FILE | dkv import",
-    ),
-    (rb'"(create|mod)_revision"\s*:|"action"\s*:\s*"get"', f"an export of etcd. Take its keys by: {_BY_ETCDCTL}"),
-    (rb'"LockIndex"\s*:', f"an answer of Consul's HTTP API. Take its keys by: {_BY_CONSUL}"),
-    (
-        rb'"flags"\s*:\s*\d+\s*,\s*("value"\s*:|\Z)',  # The sample may end before a long value.
-        f"an export of Consul. Convert it: jq -c '{FROM_CONSUL}' FILE | dkv import",
-    ),
-    (rb"\A(\xef\xbb\xbf)?\s*\[\s*\{", "a JSON array. Make a line of each element: jq -c '.[]' FILE | dkv import"),
-    (
-        rb'\A(\xef\xbb\xbf)?\s*\{(.*[,{\[])?[ \t\r]*\n[ \t"]',  # An object that continues on the next line.
-        "indented JSON, which is not JSON Lines. Put each object on one line: jq -c . FILE | dkv import",
-    ),
-    (rb"\}\r\{", r"text whose lines end with CR alone. Convert it: tr '\r' '\n' < FILE | dkv import"),
-)
-"""Patterns that recognise files in formats other than a dkv export, each with advice on how to import such a file.
-
-The patterns cannot match inside a value of a dkv export, because quotes are escaped there.
-"""
+LINE_FORM: Final = 'Each line must have the form {"key": "app/colour", "val": "green"}.'
 
 
 class Line(msgspec.Struct, forbid_unknown_fields=True):
@@ -111,9 +81,9 @@ def _is_utf8(raw: bytes) -> bool:
     return raw.decode(errors="ignore").encode() == raw
 
 
-def foreign_format(sample: bytes) -> str:
-    """Return the format of a file that begins with ``sample`` and how to import it, or "" if it is unknown."""
-    return next((what for pattern, what in _FOREIGN if re.search(pattern, sample[:SAMPLE_BYTES])), "")
+def ends_incomplete_export(raw: bytes) -> bool:
+    """Whether this line says that the export is incomplete. A signal may have cut off another line in front of it."""
+    return raw.rstrip().endswith(INCOMPLETE)
 
 
 def lines_of(file: BinaryIO) -> Iterator[bytes]:
@@ -123,7 +93,7 @@ def lines_of(file: BinaryIO) -> Iterator[bytes]:
     """
     head = file.read(4)
     encoding = json.detect_encoding(head)
-    whole = io.BufferedReader(_Rejoined(head, file), SAMPLE_BYTES)
+    whole = io.BufferedReader(_Rejoined(head, file), BUFFER_BYTES)
     if encoding.startswith("utf-8") or not any(head):  # Four NUL bytes mean a binary file, not UTF-32.
         return iter(partial(whole.readline, LINE_BYTES_MAX + 1), b"")
     text = io.TextIOWrapper(whole, encoding, errors=_AS_SURROGATE)

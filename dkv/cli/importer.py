@@ -27,7 +27,8 @@ from typing import Annotated, BinaryIO, Final
 import msgspec
 
 from dkv.cli.commands import TIMEOUT_S, value_limit
-from dkv.cli.import_files import LINE_BYTES_MAX, command_of, foreign_format, lines_of
+from dkv.cli.foreign_formats import refuse_foreign
+from dkv.cli.import_files import LINE_BYTES_MAX, LINE_FORM, command_of, ends_incomplete_export, lines_of
 from dkv.cli.slow_requests import CHECK_TIMEOUT_S, SLOW_TIMEOUT_S, wait_while_alive
 from dkv.client.requests import calls
 from dkv.client.requests.calls import Command
@@ -138,7 +139,10 @@ class Importer:
         self.stored = self.kept = 0
 
     def run(self, file: BinaryIO) -> Iterator[None]:
-        """Import the file, yielding after each batch. Raises ``DkvError``, which names the line to continue from."""
+        """Import the file, yielding after each batch.
+
+        Raises ``ForeignFile``, or a ``DkvError`` that says which lines are stored.
+        """
         for number, raws in _portions(file, self.next_line, self._window):
             self._send(self._plain_batch(number, raws) or self._batch(number, raws))
             yield
@@ -172,7 +176,7 @@ class Importer:
             except ValueError as error:
                 self._send(batch)
                 self._finish()
-                raise self._unreadable(number, error, b"".join(raws[number - first :])) from None
+                raise self._unreadable(number, error, raws[number - first :]) from None
             key = command["key"]
             batch.numbers.append(number)
             batch.commands.append(command)
@@ -182,11 +186,21 @@ class Importer:
             )
         return batch
 
-    def _unreadable(self, number: int, error: ValueError, rest: bytes) -> BadRequest:
-        """Return the error for line ``number``. ``rest`` holds that line and the following ones that were read."""
-        if not (self.stored or self.kept) and (what := foreign_format(rest)):
-            return BadRequest(f"Nothing was stored. The file is not an export of dkv, but {what}")
-        return BadRequest(f"Line {number} is not a valid line of an export: {error}. {self.where_it_stands()}")
+    def _unreadable(self, number: int, error: ValueError, rest: list[bytes]) -> BadRequest:
+        """Return the error for line ``number``, or raise ``ForeignFile``.
+
+        ``rest`` holds that line and the following ones that were read.
+        """
+        if ends_incomplete_export(rest[0]):
+            return BadRequest(
+                f"Line {number} says that the export was incomplete. The lines before it are stored. "
+                "To get the missing keys, repeat the export and the import."
+            )
+        if not (self.stored or self.kept):
+            refuse_foreign(rest)
+        return BadRequest(
+            f"Line {number} is not a valid line of an export: {error}. {LINE_FORM} {self.where_it_stands()}"
+        )
 
     def _command(self, raw: bytes) -> Command:
         """Convert a line to a set command. Raises ``ValueError``."""

@@ -12,6 +12,7 @@ import re
 from collections.abc import Mapping
 
 import click
+from click.core import ParameterSource
 
 
 class TakesData(click.Command):
@@ -35,6 +36,35 @@ class TakesData(click.Command):
         arguments = [values.get(each.name or "") for each in self.params if isinstance(each, click.Argument)]
         are_given = [isinstance(value, str | tuple) and value != () for value in arguments]
         return any(are_given) and not all(are_given)
+
+
+class RemembersOptions(TakesData):
+    """A command that can repeat the user's options in a command that it suggests."""
+
+    _TYPED = "dkv.typed_options"
+
+    def parse_args(self, context: click.Context, args: list[str]) -> list[str]:
+        context.meta[self._TYPED], _, _ = self.make_parser(context).parse_args([*args])
+        return super().parse_args(context, args)
+
+    @classmethod
+    def given_options(cls) -> list[str]:
+        """Return the running command's options as arguments, including those that came from the environment.
+
+        They have the text that the user gave. So ``--token-file`` has its path, whereas its parsed value is the token.
+        """
+        context = click.get_current_context()
+        arguments = []
+        for option in context.command.params:
+            if not isinstance(option, click.Option):
+                continue
+            name = max(option.opts, key=len)
+            source = context.get_parameter_source(str(option.name))
+            if source is ParameterSource.ENVIRONMENT:
+                arguments += [name, str(option.resolve_envvar_value(context))]
+            elif source is ParameterSource.COMMANDLINE:
+                arguments += [name] if option.is_flag else [name, context.meta[cls._TYPED][option.name]]
+        return arguments
 
 
 class TakesNegativeNumbers(TakesData):

@@ -1,9 +1,10 @@
 """The steps of ``dkv import --replace``: read the whole file, compare it with the cluster, and write the difference.
 
-Invariant: the only write is one transaction, so every error leaves all of the difference written or none of it.
+Invariant: the difference is one transaction, so every error leaves all of it written or none of it. The only later
+write adds the keys that expired before the transaction could renew them.
 
-The transaction compares no revisions. So a key that someone else writes after the scan keeps that value, unless it is
-part of the difference.
+The transaction compares no revisions. So a key that another program writes after the scan keeps that value, unless it
+is part of the difference. Other runs for the same prefix are kept out by a lock (``replacement_lock``).
 """
 
 from __future__ import annotations
@@ -11,15 +12,17 @@ from __future__ import annotations
 import shlex
 from codecs import BOM_UTF8
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
-from itertools import islice
+from contextlib import contextmanager, suppress
+from itertools import chain
 from typing import BinaryIO, Final
 
 from msgspec.structs import replace
 
-from dkv.cli.difference import Content, Difference, difference_of
+from dkv.cli.commands import complain
+from dkv.cli.difference import Content, Difference, difference_of, folder_of
 from dkv.cli.exporter import Exporter
-from dkv.cli.import_files import LINE_BYTES_MAX, command_of, foreign_format, lines_of
+from dkv.cli.foreign_formats import refuse_foreign
+from dkv.cli.import_files import LINE_BYTES_MAX, LINE_FORM, command_of, ends_incomplete_export, lines_of
 from dkv.cli.importer import (
     BATCH_BYTES_MAX,
     BATCH_LINES_MAX,
@@ -33,39 +36,52 @@ from dkv.cli.importer import (
 from dkv.cli.slow_requests import CHECK_TIMEOUT_S, SLOW_TIMEOUT_S, wait_while_alive
 from dkv.client.requests import calls
 from dkv.client.sync import Client
-from dkv.errors import BadRequest, DkvError, Outcome, TooLarge, UnknownOutcome
-from dkv.kv.commands import KEY_BYTES_MAX
+from dkv.errors import BadRequest, CasMismatch, DkvError, Outcome, TooLarge, UnknownOutcome
+from dkv.kv.commands import KEY_BYTES_MAX, VALUE_BYTES_MAX, VALUE_BYTES_MOST, utf8_bytes
 from dkv.notation import quoted
 from dkv.runtime.daemon_thread import in_thread
 
-SAMPLE_LINES: Final = 100
-"""How many further lines are searched for signs of another format, if the first line is invalid."""
-
 _UNCHANGED: Final = "Nothing was changed."
 _ALL_OR_NONE: Final = "All of the difference is written or none of it, perhaps later; run the command again."
+_MAY_LACK_EXPIRED: Final = (
+    "The difference is written, but a key that expired during the run may be missing; run the command again."
+)
 
 
 def read_contents(file: BinaryIO, prefix: str) -> dict[str, Content]:
-    """Return what each key of the file is to hold. The last line of a key wins. Raises ``BadRequest``."""
+    """Return what each key of the file is to hold. Raises ``BadRequest`` or ``ForeignFile``.
+
+    The last line of a key wins, with a warning if its value differs from that of an earlier line.
+    """
     contents: dict[str, Content] = {}
+    numbers: dict[str, int] = {}
     lines = lines_of(file)
     for number, marked in enumerate(lines, 1):
         raw = marked.removeprefix(BOM_UTF8)  # On any line, since files may have been concatenated.
         if not raw.strip():
             continue
+        if ends_incomplete_export(raw):
+            raise BadRequest(f"Line {number} says that the export was incomplete. {_UNCHANGED} Repeat the export.")
         try:
             key, content = _parse(raw)
         except ValueError as error:
-            if not contents and (what := foreign_format(b"".join([raw, *islice(lines, SAMPLE_LINES)]))):
-                what = what.replace("dkv import", f"dkv import --replace {shlex.quote(prefix)}")
-                raise BadRequest(f"{_UNCHANGED} The file is not an export of dkv, but {what}") from None
-            raise BadRequest(f"Line {number} is not a valid line of an export: {error}. {_UNCHANGED}") from None
+            if not contents:
+                refuse_foreign(chain([raw], lines))
+            raise BadRequest(
+                f"Line {number} is not a valid line of an export: {error}. {LINE_FORM} {_UNCHANGED}"
+            ) from None
         if not key.startswith(prefix):
             raise BadRequest(
                 f"Line {number} has the key {quoted(key)}, which does not begin with {quoted(prefix)}. {_UNCHANGED} "
                 "Correct the prefix, or remove the line."
             )
+        if key in contents and contents[key].value != content.value:
+            complain(
+                f"warning: lines {numbers[key]} and {number} have different values for the key {key!r}. "
+                "The later line wins; remove one of them."
+            )
         contents[key] = content
+        numbers[key] = number
     if not contents:
         raise BadRequest(
             f"The file has no keys, as after a failed export. {_UNCHANGED} "
@@ -83,12 +99,48 @@ def _parse(raw: bytes) -> tuple[str, Content]:
     return command["key"], Content.of(command)
 
 
+def check_readable(client: Client, prefix: str) -> None:
+    """Read one key, so that an outage or an invalid token is reported at once, and not after a wait for the lock."""
+    with _saying_what_is_written():
+        next(client.keys(prefix, page_size=1), None)
+
+
 def find_difference(
     client: Client, prefix: str, wanted: Mapping[str, Content], *, allows_slow_link: bool
 ) -> Difference:
     """Compare one snapshot of the keys under ``prefix`` with ``wanted``."""
     with _saying_what_is_written():
         return difference_of(Exporter(client, allows_slow_link=allows_slow_link).scan(prefix), wanted)
+
+
+def check_neighbours(difference: Difference, prefix: str, wanted: Mapping[str, Content]) -> None:
+    """Raise ``BadRequest`` if all keys of the file are in one folder, such as shop/, and another key would be deleted.
+
+    The prefix then probably lacks its last character, and so also matches the keys of others, such as shop-staging/.
+    """
+    folder = folder_of(prefix, wanted)
+    for change in difference.changes:
+        if not change.key.startswith(folder):
+            raise BadRequest(
+                f"All keys of the file begin with {folder!r}, but the prefix {prefix!r} would also delete "
+                f"{change.key!r}. {_UNCHANGED} Use --replace {shlex.quote(folder)}. If the keys outside that prefix "
+                "are to go too, delete them with dkv delete."
+            )
+
+
+def check_values(client: Client, difference: Difference) -> None:
+    """Raise ``TooLarge`` if the cluster would refuse a value. A dry run needs this, since it sends no value."""
+    for change in difference.changes:
+        size_bytes = 0 if change.new is None else utf8_bytes(change.new.value)
+        if size_bytes <= VALUE_BYTES_MAX:
+            continue
+        with _saying_what_is_written():
+            limit = client.status().get("value_bytes_max", VALUE_BYTES_MOST)
+        if size_bytes > limit:
+            raise TooLarge(
+                f"The value of {change.key!r} has {size_bytes:,} bytes; the limit is {limit:,} bytes. {_UNCHANGED} "
+                "Shorten the value, or split it among several keys."
+            )
 
 
 def check_size(difference: Difference) -> None:
@@ -130,6 +182,26 @@ def _write_slowly(client: Client, call: calls.Call[Answers], first_key: str, che
     except DkvError as error:
         raise UnknownOutcome(error.message) from None
     written.result()
+
+
+def add_expired(client: Client, prefix: str, difference: Difference) -> None:
+    """Add the keys that the written difference could not renew, because they had expired since the scan.
+
+    A transaction of more than 128 commands has no replies that would tell which keys those are. So the keys are listed.
+    """
+    missing = {change.key: change.new for change in difference.changes if change.new and change.is_renewal}
+    if not missing:
+        return
+    try:
+        for key in client.keys(prefix):
+            missing.pop(key, None)
+        for key, content in missing.items():
+            with suppress(CasMismatch):  # Its owner has set it again, and needs to keep that revision.
+                client.set(key, content.value, ttl=content.ttl_s, cas=0)
+    except DkvError as error:
+        raise UnknownOutcome(f"{error.message} {_MAY_LACK_EXPIRED}") from None
+    except KeyboardInterrupt:
+        raise UnknownOutcome(f"Interrupted. {_MAY_LACK_EXPIRED}") from None
 
 
 @contextmanager

@@ -82,8 +82,22 @@ def test_an_interrupted_export_reports_that_it_is_incomplete_and_leaves_whole_li
     node.script = [names, page(node, ITEMS, "t1"), refusal(node, 410, "COMPACTED")]
     exported = run("export", "-n", node.address)
     assert exported.exit_code == 1
-    assert [json.loads(line)["key"] for line in exported.stdout.splitlines()] == ["a", "é", "ü"]
+    *lines, last = map(json.loads, exported.stdout.splitlines())
+    assert [line["key"] for line in lines] == ["a", "é", "ü"]
+    assert last == {"incomplete_export": True}
     assert "It says COMPACTED. The export is incomplete." in exported.stderr
+
+    node.script = [stored(node, 3)]
+    imported = run("import", "-n", node.address, input=exported.stdout_bytes)
+    assert imported.exit_code == 1
+    assert "Line 4 says that the export was incomplete. The lines before it are stored." in imported.stderr
+    assert [command["key"] for command in node.seen[-1].command] == ["a", "é", "ü"]
+
+
+def test_an_export_that_fails_before_its_first_key_is_not_taken_for_an_empty_one(node: Any) -> None:
+    node.script = [refusal(node, 403, "FORBIDDEN")]
+    exported = run("export", "-n", node.address)
+    assert run("import", "-n", node.address, input=exported.stdout_bytes).exit_code == 1
 
 
 def line(key: str, **more: Any) -> str:
@@ -173,18 +187,31 @@ def test_an_import_with_an_unknown_outcome_reports_which_lines_are_certainly_sto
 
 @pytest.mark.slow
 @pytest.mark.real_starts
-def test_ctrl_c_leaves_only_complete_lines_in_the_output(node: Any, tmp_path: Path) -> None:
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_a_signal_leaves_whole_lines_and_marks_the_export_as_incomplete(node: Any, tmp_path: Path, number: int) -> None:
     items = [{"key": f"k{number}", "val": "v" * 1000, "revision": 1} for number in range(100)]
     node.script = [page(node, items, "t")]  # for ever
     program = [sys.executable, "-m", "dkv", "export", "-n", node.address]
     with (tmp_path / "out").open("wb") as out, subprocess.Popen(program, stdout=out, stderr=subprocess.PIPE) as child:
         node.wait_for_requests(20)
-        child.send_signal(signal.SIGINT)
+        child.send_signal(number)
         _, errors = child.communicate(timeout=60)
-    assert (child.returncode, errors) == (130, b"")
+    assert (child.returncode, errors) == (128 + number, b"")
     lines = (tmp_path / "out").read_bytes().split(b"\n")
     assert lines.pop() == b""
+    assert json.loads(lines.pop()) == {"incomplete_export": True}
     assert {len(json.loads(line)["val"]) for line in lines} == {1000}
+
+
+@pytest.mark.slow
+@pytest.mark.real_starts
+def test_sigterm_ends_an_export_whose_reader_has_stopped_reading(node: Any) -> None:
+    node.script = [page(node, [{"key": "k", "val": "v" * 1_000_000, "revision": 1}], "t")]
+    with subprocess.Popen([sys.executable, "-m", "dkv", "export", "-n", node.address], stdout=subprocess.PIPE) as child:
+        assert child.stdout is not None
+        child.stdout.read(1)
+        child.terminate()
+        assert child.wait(60) == 128 + signal.SIGTERM
 
 
 def imported(node: Any, data: bytes, *flags: str) -> tuple[Result, list[tuple[str, str]]]:
@@ -279,7 +306,9 @@ INDENTED = "".join(json.dumps({"key": key, "val": "v"}, indent=2) + "\n" for key
 def test_import_of_indented_json_fails_and_suggests_a_jq_conversion(node: Any, data: bytes) -> None:
     result, sent = imported(node, data)
     assert (result.exit_code, sent) == (1, [])
-    assert "not JSON Lines. Put each object on one line: jq -c . FILE | dkv import" in result.stderr
+    assert (
+        "not JSON Lines. Put each object on one line: jq -c . < FILE > ./FILE.dkv.jsonl && dkv import" in result.stderr
+    )
     assert "--from-line" not in result.stderr
 
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -83,6 +85,45 @@ def test_a_mirror_sees_all_of_the_largest_difference_or_none(client):
                 first_change = thread.submit(mirror.wait, seen, timeout=PATIENCE_S)
                 assert "500 added, 0 changed, 500 deleted" in replace(client, "{app}/", lines(wanted)).stdout
             assert dict(first_change.result()) == wanted
+
+
+def test_going_back_to_an_export_leaves_an_ephemeral_key_with_its_owner(client):
+    client.batch([Set(f"app/{number}", "v", ttl=600) for number in range(200)])
+    with client.ephemeral("app/host", "10.0.0.1", ttl=600) as key:
+        export = dkv("export", "app/", "-n", client._session.nodes.given[0], "--timeout", PATIENCE_S).stdout_bytes
+        before = {item.key: item.revision for item in client.scan("app/")}
+        client.renew("app/0", 6000)
+        client.set("app/later", "v")
+        assert replace(client, "app/", export).stdout == "ok, 0 added, 201 changed, 1 deleted, 0 unchanged\n"
+        assert {item.key: item.revision for item in client.scan("app/")} == before
+        assert all(item.ttl <= 600 for item in client.scan("app/"))
+        key.set("10.0.0.2")
+
+
+def test_two_runs_take_turns_and_leave_one_of_the_files(client, tmp_path):
+    client.batch([Set("app/a", "0"), Set("app/b", "0")])
+    files = [{"app/a": "1", "app/b": "0"}, {"app/a": "0", "app/b": "1"}]
+    command = [sys.executable, "-m", "dkv", "import", "--replace", "app/", "-n", client._session.nodes.given[0]]
+    runs = []
+    with client.lock("app/", ttl=600):
+        with client.lock("app/:replace", ttl=600):
+            for number, file in enumerate(files):
+                (tmp_path / f"{number}.jsonl").write_bytes(lines(file))
+                runs.append(subprocess.Popen([*command, "--timeout", str(PATIENCE_S), tmp_path / f"{number}.jsonl"]))
+            eventually(lambda: client.lock_state("app/:replace").waiting, 2)
+            assert "1 changed" in replace(client, "app/", lines(files[0]), "--dry-run").stdout
+        assert [run.wait(PATIENCE_S) for run in runs] == [0, 0]
+    assert values(client) in files
+    assert client.lock_state("app/:replace").holder is None
+
+
+def test_a_token_that_may_not_take_the_lock_still_replaces_its_keys(start, tmp_path):
+    node = with_root_token(start, tmp_path)("n1")
+    with Client(node.ready["rest"], PATIENCE_S, token=(tmp_path / "root.token").read_text()) as root:
+        (tmp_path / "token").write_text(root.create_token("part", read=["app/"], write=["app/a/"]))
+        result = replace(root, "app/", lines({"app/a/1": "v"}), "--token-file", tmp_path / "token")
+        assert "continuing without lock" in result.stderr
+        assert values(root) == {"app/a/1": "v"}
 
 
 def test_one_key_that_a_token_or_a_limit_refuses_stops_all(start, tmp_path):
