@@ -67,8 +67,8 @@ def _acquire(client: Client, prefix: str, wait_s: float) -> Lock | None:
     except DkvError as error:
         if _is_refusal(error):
             complain(
-                f"warning: continuing without lock {name!r}, so let no other run replace this prefix at the same time. "
-                f"The lock was refused: {error.message}"
+                f"warning: continuing without lock {name!r}, which the cluster has refused with {error.code}. "
+                "Let no other run replace this prefix at the same time."
             )
             return None
         message = f"Lock {name!r} could not be acquired. {error.message} No key was changed."
