@@ -31,12 +31,12 @@ def test_a_missing_locust_internal_ends_the_program_and_names_the_supported_vers
 
     assert [*parts.missing()] == []
     monkeypatch.delattr(removed)
-    with pytest.raises(SystemExit, match=f"{named}, so .* Locust {parts.LOWEST} to {parts.NEWEST} work"):
+    with pytest.raises(SystemExit, match=f"{named}, so .* Locust {parts.TESTED} works"):
         install.__wrapped__()
 
 
 def test_the_minimum_locust_version_matches_pyproject_toml(parts) -> None:
-    assert f'"locust>={parts.LOWEST},' in (Path(__file__).parents[3] / "pyproject.toml").read_text()
+    assert f'"locust>={parts.TESTED},' in (Path(__file__).parents[3] / "pyproject.toml").read_text()
 
 
 def test_only_the_patches_package_uses_private_attributes_of_locust() -> None:

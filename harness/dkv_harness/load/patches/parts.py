@@ -15,9 +15,8 @@ from typing import Any
 
 import locust
 
-LOWEST = "2.49.0"
-NEWEST = "2.49.0"
-"""The oldest and the newest version of Locust with which dkv was tested."""
+TESTED = "2.49.0"
+"""The version of Locust with which dkv was tested."""
 PARTS = {
     "locust.log": ("unhandled_greenlet_exception",),
     "locust.env": ("filter_tasks_by_tags",),
@@ -71,7 +70,7 @@ def exit_without(parts: Iterable[str]) -> None:
     if names := ", ".join(parts):
         sys.exit(
             f"dkv: with Locust {locust.__version__} there is no {names}, so a test cannot be judged and none was run. "
-            f"Locust {LOWEST} to {NEWEST} work: pip install 'locust>={LOWEST},<={NEWEST}'"
+            f"Locust {TESTED} works: pip install locust=={TESTED}"
         )
 
 
