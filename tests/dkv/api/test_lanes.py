@@ -358,3 +358,33 @@ async def test_idle_connections_that_last_sent_a_probe_are_closed_to_make_room_f
             writer.close()
     assert not any(b"Connection: close" in head for _, head in probers)
     assert [head.split()[1] for head in heads] == [b"404"] * 8
+
+
+@pytest.mark.parametrize("is_full_at_the_probe", [False, True])
+async def test_a_full_node_keeps_a_connection_that_has_carried_more_than_probes(
+    start_edge: Any, is_full_at_the_probe: bool
+) -> None:
+    async def connect() -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        reader, writer = await asyncio.open_connection("127.0.0.1", edge.port)
+        writers.append(writer)
+        return reader, writer
+
+    async def ask(connection: tuple[asyncio.StreamReader, asyncio.StreamWriter], path: str) -> bytes:
+        reader, writer = connection
+        writer.write(request("GET", path, b"", "Connection: keep-alive"))
+        head = await reader.readuntil(b"\r\n\r\n")
+        await reader.readexactly(int(head.partition(b"Content-Length: ")[2].split()[0]))
+        return head.split()[1]
+
+    writers: list[asyncio.StreamWriter] = []
+    async with start_edge(limits=Limits(connections_max=8)) as edge, asyncio.timeout(GENEROUS_S):
+        working = await connect()
+        await ask(working, "/v1/kv/absent")
+        if not is_full_at_the_probe:
+            await ask(working, "/livez")
+        for _ in range(7):
+            await ask(await connect(), "/v1/kv/absent")
+        statuses = [await ask(working, path) for path in ("/leader", "/v1/kv/absent")]
+        for writer in writers:
+            writer.close()
+    assert statuses == [b"200", b"404"]
