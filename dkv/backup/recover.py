@@ -95,10 +95,16 @@ def objection(stopped: Collection[str], groups: Sequence[tuple[str, ...]], signs
     """
     running = {member for member, sign in signs.items() if sign is Sign.RUNS}
     left = {*stopped, *running}
-    if len(left) > 1 and all(2 * len(left.intersection(voters)) > len(voters) for voters in groups):
+    has_majority = all(2 * len(left.intersection(voters)) > len(voters) for voters in groups)
+    if has_majority and len(left) > 1:
         return (
             f"the majority is not lost: {', '.join(sorted(map(name_in, left)))} still form one, which a recovery would "
             "stop permanently. Start them, and remove dead members with dkv remove"
+        )
+    if has_majority and running:
+        return (
+            f"the cluster is not lost: {name_in(min(running))} still runs, and a recovery would stop it permanently. "
+            "If this directory is a copy, use dkv restore to try it out"
         )
     if running and len(groups) > 1:
         return (

@@ -165,6 +165,9 @@ def test_a_recovered_cluster_replaces_only_the_clusters_that_it_was_recovered_fr
     [
         ("abc", {"b": Sign.SILENT}, ""),
         ("a", {}, ""),
+        ("a", {"a": Sign.SILENT}, ""),
+        ("a", {"a": Sign.RUNS}, "the cluster"),
+        ("a a", {"a": Sign.RUNS}, "the cluster"),
         ("abc ab", {"b": Sign.RUNS}, "the majority"),
         ("abcde cde", {"b": Sign.RUNS, "c": Sign.RUNS}, "some survivors"),
         ("abcde", {"b": Sign.RUNS}, ""),
