@@ -188,7 +188,11 @@ def _read(directory: Path, source: Path, files: Files, progress: Progress, unloc
             else:
                 newest[group] = None
                 found.append(f"{path.name} is damaged")
-    logs = {group: without_leftovers(remains, newest.get(group)) for group, remains in log.logs.items()}
+    checkpointed = {group for group, _ in headers}
+    logs = {
+        group: without_leftovers(remains, newest.get(group), has_checkpoint_file=group in checkpointed)
+        for group, remains in log.logs.items()
+    }
     copies = {group: Copy(logs.get(group) or unknown_log({}), whole.get(group, [])) for group in sorted(seen)}
     if HOME not in copies and not found:
         raise StartupError(_never_a_member(directory))

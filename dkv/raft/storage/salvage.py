@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from dkv.raft.configuration import fold
-from dkv.raft.contracts import GENESIS, CheckpointHeader, Entry, GroupState, NodeId
+from dkv.raft.contracts import GENESIS, NO_OP, CheckpointHeader, Entry, GroupState, NodeId
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,16 +89,35 @@ def unknown_log(entries: Mapping[int, Entry]) -> LogRemains:
     return LogRemains(state, entries, is_end_proven=False, has_state=False)
 
 
-def without_leftovers(log: LogRemains, checkpoint: CheckpointHeader | None) -> LogRemains:
+def without_leftovers(log: LogRemains, checkpoint: CheckpointHeader | None, *, has_checkpoint_file: bool) -> LogRemains:
     """Drop the entries that a snapshot may have replaced, if the log's metadata is lost.
 
     Only the metadata tells such entries from those that the snapshot began with. All of them precede the node's newest
-    ``checkpoint``, which is None if it is missing or damaged. No entry can be trusted then.
+    ``checkpoint``, which is None if it is missing or damaged. No entry can be trusted if it is damaged.
+
+    A group without any checkpoint file has probably never had a snapshot, so its log is used from the beginning.
     """
     if log.has_state:
         return log
+    if not has_checkpoint_file:
+        return replace(log, entries=_unbroken_beginning(log.entries))
     first_index = log.state.last_index + 1 if checkpoint is None else checkpoint.last.index
     return replace(log, entries={index: entry for index, entry in log.entries.items() if index >= first_index})
+
+
+def _unbroken_beginning(entries: Mapping[int, Entry]) -> dict[int, Entry]:
+    """Return a log's entries from its beginning up to the first hole, or the first sign of a deleted snapshot.
+
+    Each leader begins its term with an empty entry. If the term changes at another entry, a snapshot has put it there.
+    """
+    kept = {entry.index: entry for entry in GENESIS}
+    last = GENESIS[-1]
+    while (entry := entries.get(last.index + 1)) is not None:
+        if last != GENESIS[-1] and entry.term != last.term and entry.command != NO_OP:
+            break
+        kept[entry.index] = entry
+        last = entry
+    return kept
 
 
 def ranked(copies: Sequence[Copy]) -> list[int]:

@@ -3,6 +3,8 @@
 import json
 import shutil
 import signal
+import sqlite3
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -12,6 +14,7 @@ from tests.pki import Pki
 from tests.system.commands import answer, dkv
 from tests.system.kept_data import KEPT, found, take, unpack
 from tests.system.processes import PATIENCE_S, Process, eventually
+from tests.system.releases import released
 
 pytestmark = pytest.mark.slow
 
@@ -128,3 +131,27 @@ def test_a_directory_of_each_format_is_recovered(archive, start, tmp_path):
     with Client(start("n1").ready["rest"], timeout=PATIENCE_S) as client:
         assert found(client) == json.loads((tmp_path / "want.json").read_text())["keys"]
         assert take(client, "new") > told["revision"] > told["survivor"]["last_index"]
+
+
+def test_a_copy_of_a_single_node_is_not_recovered_while_that_node_runs(start, tmp_path):
+    node = start("n1")
+    node.put("a", "1")
+    node.end()
+    shutil.copytree(tmp_path / "n1", tmp_path / "copy")
+    node = start("n1")
+    assert "n1 still runs" in dkv("recover", "--data-dir", tmp_path / "copy", "--yes", code=1).stderr
+    assert node.get("a") == "1"
+    node.end()
+    assert recover(tmp_path / "copy")["keys"] == 1
+
+
+def test_an_old_log_that_has_lost_its_state_row_and_never_had_a_checkpoint_is_restored(start, tmp_path):
+    start_old = released("0.5.0.dev0", start, tmp_path)
+    for key in ("first-term", "second-term"):
+        node = start_old("n1")
+        node.put(key, "1")
+        node.end(signal.SIGKILL)
+    assert not list((tmp_path / "n1").glob("checkpoint-*"))
+    with closing(sqlite3.connect(tmp_path / "n1" / "log.db", isolation_level=None)) as database:
+        database.execute("UPDATE groups SET crc = crc + 1")
+    assert answer("restore", tmp_path / "n1", "--data-dir", tmp_path / "n2", "--id", "n2", "--partial")["keys"] == 2

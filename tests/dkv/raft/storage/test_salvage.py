@@ -3,7 +3,7 @@
 
 import pytest
 
-from dkv.raft.contracts import GENESIS, Change, CheckpointHeader, Entry, GroupState
+from dkv.raft.contracts import GENESIS, NO_OP, Change, CheckpointHeader, Entry, GroupState
 from dkv.raft.storage import salvage, segments
 from dkv.raft.storage.file_remains import replay
 from dkv.raft.storage.journal import Record
@@ -74,9 +74,29 @@ def test_only_a_majority_of_intact_logs_compensates_for_a_log_with_a_lost_end(vo
 )
 def test_a_log_without_metadata_is_used_only_after_an_intact_checkpoint(checkpoint, terms, missing):
     log, checkpoints = copy("11222", checkpoint=checkpoint)
-    log = salvage.without_leftovers(salvage.unknown_log(log.entries), next(iter(checkpoints), None))
+    newest = next(iter(checkpoints), None)
+    log = salvage.without_leftovers(salvage.unknown_log(log.entries), newest, has_checkpoint_file=True)
     choice = salvage.choose([Copy(log, checkpoints)])
     assert (choice.entries, list(choice.missing)) == (entries_of(terms, 6), missing)
+
+
+@pytest.mark.parametrize(
+    ("terms", "empty", "has_file", "kept"),
+    [
+        ("111", [], False, 3),
+        ("1122", [4], False, 4),  # A new leader begins with an empty entry,
+        ("1122", [], False, 2),  # so this term began in a snapshot, whose file was deleted.
+        ("1_11", [], False, 1),
+        ("_111", [], False, 0),
+        ("111", [], True, 0),  # The file is damaged.
+    ],
+)
+def test_a_log_without_metadata_or_checkpoints_is_used_from_its_beginning(terms, empty, has_file, kept):
+    entries = [entry._replace(command=NO_OP) if entry.index in empty else entry for entry in entries_of(terms)]
+    log = salvage.unknown_log({entry.index: entry for entry in (*GENESIS, *entries)})
+    choice = salvage.choose([Copy(salvage.without_leftovers(log, None, has_checkpoint_file=has_file), [])])
+    assert choice.entries == entries[:kept]
+    assert choice.missing == range(2 + kept, 2 + len(terms))
 
 
 def state(term, commit, last, first=0):
