@@ -10,7 +10,7 @@ import click
 from dkv.cli.commands import Options, client_command, explained, print_line
 from dkv.client.requests.tokens import TokenInfo
 from dkv.errors import exit_codes
-from dkv.protocol.auth import new_token
+from dkv.protocol.auth import new_root_token
 from dkv.runtime.command_line import CommandsByTask
 
 _HELP = """Say who may read and write which keys.
@@ -57,7 +57,7 @@ def _generate() -> None:
       (umask 077; dkv token generate > root.token)
     """
     with explained():
-        print_line(new_token())
+        print_line(new_root_token())
 
 
 @client_command("create")

@@ -14,6 +14,7 @@ from typing import Final
 from dkv.api.guard import Policy
 from dkv.config import Config
 from dkv.errors import StartupError
+from dkv.node.met_tokens import MetTokens
 from dkv.node.root_tokens import RootTokens, load_limited
 from dkv.protocol.auth import root_tokens_in
 from dkv.runtime.certificates import Certificates, explain
@@ -81,7 +82,7 @@ class Credentials:
 
     def __init__(self, config: Config) -> None:
         self.certificates: Certificates | None = None
-        self.root_tokens = RootTokens({} if config.token_file is None else load_limited(config.data_dir))
+        self.root_tokens = RootTokens(MetTokens() if config.token_file is None else load_limited(config.data_dir))
         self._tls: Renewal | None = None
         self._tokens: Renewal | None = None
         self._is_asked = asyncio.Event()

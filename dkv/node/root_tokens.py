@@ -1,10 +1,12 @@
 """Decides which of the tokens in a node's token file are root tokens.
 
-Clients read ``DKV_TOKEN_FILE`` too, so a node can get a client's token by mistake. A token in the file is *limited* if
-the cluster stores it as an access token without admin rights. It then keeps its own rights, and is sent to no peer.
+Clients read ``DKV_TOKEN_FILE`` too, so a node can get a client's token by mistake. A token that has the form of an
+access token is never a root token, and has only the rights that the cluster gives it.
 
-Invariant: a token that was once found limited is never a root token at this node again. Its revocation removes it from
-the replicated state, so the node keeps its hash in a file of its own.
+Older access tokens look like root tokens, so the node compares its file with the stored tokens. A token is *limited* if
+the cluster stores it without admin rights, or has revoked it. It then keeps its own rights, and is sent to no peer.
+
+Invariant: a token that was once found limited is never a root token at this node again (``dkv.node.met_tokens``).
 
 The node's state may lack the token only because it lags. So the log entries that it has not applied yet count too. And
 each token is *unconfirmed* until a linearizable read has brought the node up to date once. Meanwhile the token can do
@@ -22,12 +24,13 @@ from typing import Final
 from dkv.api.guard import token_rows
 from dkv.errors import DkvError
 from dkv.kv.commands import Op, Row, decode_batch
-from dkv.protocol.auth import hash_of
+from dkv.node.met_tokens import MetTokens, Stored
+from dkv.protocol.auth import has_access_form, hash_of
 from dkv.raft.contracts import Entry
 from dkv.raft.messages import REGULAR
 
 LIMITED_FILE: Final = "limited-tokens.txt"
-"""The file with the hash and name of each limited token, one on each line, so that damage to one spares the rest."""
+"""The file in which a node keeps its ``MetTokens``."""
 
 CONFIRM_AGAIN_S: Final = 1.0
 """The pause after a failed attempt to confirm the tokens. A request that needs the result does not wait for it."""
@@ -36,21 +39,23 @@ log = logging.getLogger(__name__)
 
 
 class RootTokens:
-    """The tokens of a node's token file, without the limited ones.
+    """The tokens of a node's token file, and what each is good for.
 
-    ``listed`` holds the tokens in the file, and may be set from any thread. ``limited`` maps the hash of each token
-    that an earlier run has found limited to its name.
+    ``listed`` holds the tokens in the file, and may be set from any thread. ``met`` is what earlier runs have found.
     """
 
-    def __init__(self, limited: Mapping[str, str]) -> None:
+    def __init__(self, met: MetTokens) -> None:
         self.listed: tuple[str, ...] = ()
-        self._limited = dict(limited)
+        self._met = met
         self._confirmed: set[str] = set()
         self._roots: list[str] = []
+        self._for_peers: list[str] = []
         self._limited_names: list[str] = []
+        self._warnings: list[str] = []
         self._compared_tokens: tuple[str, ...] = ()
         self._compared_rows: Mapping[str, Row] = {}
         self._system: Callable[[], Mapping[str, Row]] = lambda: self._compared_rows
+        self._applied_index: Callable[[], int] = lambda: 0
         self._unapplied: Callable[[], Iterable[Entry]] = tuple
         self._save: Callable[[bytes], None] = lambda content: None
         self._has_unconfirmed = asyncio.Event()
@@ -58,14 +63,16 @@ class RootTokens:
     def attach(
         self,
         system: Callable[[], Mapping[str, Row]],
+        applied_index: Callable[[], int],
         unapplied: Callable[[], Iterable[Entry]],
         save: Callable[[bytes], None],
     ) -> None:
         """Begin to compare the token file with the node's data. ``save`` replaces ``LIMITED_FILE``.
 
-        ``system`` returns the rows that hold the tokens, and ``unapplied`` the log entries that come after them.
+        ``system`` returns the rows that hold the tokens as of ``applied_index``, and ``unapplied`` the later entries.
         """
         self._system = system
+        self._applied_index = applied_index
         self._unapplied = unapplied
         self._compared_tokens = ()
         self._save = save
@@ -76,11 +83,20 @@ class RootTokens:
         self.follow()
         return self._roots
 
+    def for_peers(self) -> list[str]:
+        """Return the tokens that this node may send to its peers, the best one first.
+
+        A token in the form of an access token counts too, since the peers accept it if it is an admin's. It comes last
+        while this node does not know that.
+        """
+        self.follow()
+        return self._for_peers
+
     def unconfirmed(self) -> list[str]:
         return [token for token in self.current() if token not in self._confirmed]
 
     def limited_names(self) -> list[str]:
-        """Return the names of the limited tokens that are in the token file now."""
+        """Return the names of the tokens that are in the token file now, and are no root tokens."""
         self.follow()
         return self._limited_names
 
@@ -99,15 +115,15 @@ class RootTokens:
         if self._confirmed.issuperset(self._roots):
             return
         hashes = {hash_of(token) for token in self.unconfirmed()}
-        if found := _limited_among(hashes, _rows_written(applied(), hashes)):
-            self._limit(found)
+        if written := _written_among(hashes, applied()):
+            self._remember(self._met.after_meeting(written))
             self._compared_tokens = ()
             self.follow()
 
-    def _limit(self, found: Mapping[str, str]) -> None:
-        if found:
-            self._limited |= found
-            self._save("".join(f"{digest} {name}\n" for digest, name in self._limited.items()).encode())
+    def _remember(self, met: MetTokens) -> None:
+        if met != self._met:
+            self._met = met
+            self._save(met.encode())
 
     def follow(self) -> None:
         """Compare the token file with the stored tokens, if either has changed."""
@@ -116,22 +132,35 @@ class RootTokens:
         if listed is self._compared_tokens and rows is self._compared_rows:
             return
         hashes = {token: hash_of(token) for token in listed}
-        unjudged = set(hashes.values()) - self._limited.keys()
-        found = _limited_among(unjudged, rows)
+        unjudged = {*hashes.values(), *self._met.admins} - self._met.limited.keys()
+        applied_index = self._applied_index()
+        stored = _stored_among(unjudged, rows, applied_index)
+        met = self._met.after_meeting(stored)
         if listed is not self._compared_tokens:
-            found |= _limited_among(unjudged, _rows_written(self._unapplied(), unjudged))
+            met = met.after_meeting(_written_among(unjudged, self._unapplied()))
         self._compared_tokens = listed
         self._compared_rows = rows
-        self._limit(found)
-        self._roots = [token for token in listed if hashes[token] not in self._limited]
+        self._remember(met.after_revocations(stored, applied_index))
+        self._sort(hashes)
+
+    def _sort(self, hashes: Mapping[str, str]) -> None:
+        """Decide what each token is good for. ``hashes`` maps the tokens in the file to their hashes."""
+        met = self._met
+        unlimited = [token for token, digest in hashes.items() if digest not in met.limited]
+        self._roots = [token for token in unlimited if not has_access_form(token)]
+        self._for_peers = sorted(
+            unlimited, key=lambda token: has_access_form(token) and hashes[token] not in met.admins
+        )
         self._confirmed.intersection_update(self._roots)
         if not self._confirmed.issuperset(self._roots):
             self._has_unconfirmed.set()
-        names = [self._limited[digest] for digest in hashes.values() if digest in self._limited]
-        for name in names:
-            if name not in self._limited_names:
-                log.warning("%s", why_not_root("this node", name))
-        self._limited_names = names
+        self._limited_names = [met.name_of(digest) for token, digest in hashes.items() if token not in self._roots]
+        warnings = [why_not_root("this node", name) for name in self._limited_names]
+        warnings += [_why_revocable(met.name_of(hashes[token])) for token in self._roots if hashes[token] in met.admins]
+        for warning in warnings:
+            if warning not in self._warnings:
+                log.warning("%s", warning)
+        self._warnings = warnings
 
     async def keep_confirming(self, catch_up: Callable[[], Awaitable[object]]) -> None:
         """Confirm new tokens while there is a leader, until cancelled. ``catch_up`` makes a linearizable read."""
@@ -149,39 +178,47 @@ class RootTokens:
 
 
 def why_not_root(node: str, token_name: str) -> str:
-    """Return the message for the log and the status of a node that has a limited token in its token file."""
+    """Return the message for the log and the status of a node whose token file has a token that is no root token."""
     return (
-        f"{node} has a client's access token, {token_name}, in its token file. That token gains no rights, and is sent "
-        "to no peer, so the node may lack a root token: correct --token-file or DKV_TOKEN_FILE"
+        f"{node} has a client's access token, {token_name}, in its token file. That token gains no rights there, so "
+        "the node may lack a root token: correct --token-file or DKV_TOKEN_FILE"
     )
 
 
-def _limited_among(hashes: Collection[str], system: Mapping[str, Row]) -> dict[str, str]:
+def _why_revocable(token_name: str) -> str:
+    return (
+        f"this node has an admin's access token, {token_name}, in its token file. It serves as a root token only until "
+        "it is revoked: give the node a root token from dkv token generate"
+    )
+
+
+def _stored_among(hashes: Collection[str], system: Mapping[str, Row], index: int) -> dict[str, Stored]:
+    """Return those tokens in the rows ``system`` that have one of the ``hashes``. The rows are those of ``index``."""
     # Decoding all rows would take long if there are thousands of tokens.
     matches = {key: row for digest in hashes for key, row in system.items() if digest in str(row.value)}
     stored = token_rows(matches)
-    return {row.sha256: name for name, row in stored.items() if row.sha256 in hashes and not row.rights.admin}
+    return {row.sha256: Stored(name, row.rights.admin, index) for name, row in stored.items() if row.sha256 in hashes}
 
 
-def _rows_written(entries: Iterable[Entry], hashes: Collection[str]) -> dict[str, Row]:
-    """Return the rows that are set by those ``entries`` that contain one of the ``hashes``."""
+def _written_among(hashes: Collection[str], entries: Iterable[Entry]) -> dict[str, Stored]:
+    """Return the tokens with one of the ``hashes`` that are written by the ``entries``, each in its last version."""
     wanted = [digest.encode() for digest in hashes]
-    rows: dict[str, Row] = {}
+    written: dict[str, Stored] = {}
     for entry in entries:
         if entry.command[0] == REGULAR and any(digest in entry.command for digest in wanted):
             commands = decode_batch(entry.command[1:]).commands
-            rows |= {command.key: Row(command.value, entry.index) for command in commands if command.op is Op.SET}
-    return rows
+            rows = {command.key: Row(command.value, entry.index) for command in commands if command.op is Op.SET}
+            written |= _stored_among(hashes, rows, entry.index)
+    return written
 
 
-def load_limited(directory: Path) -> dict[str, str]:
-    """Read ``LIMITED_FILE``, and return the tokens' names by their hashes."""
+def load_limited(directory: Path) -> MetTokens:
+    """Read ``LIMITED_FILE``."""
     path = directory / LIMITED_FILE
     try:
-        lines = path.read_text("ascii", "replace").splitlines()
+        return MetTokens.decode(path.read_bytes())
     except FileNotFoundError:
-        return {}
+        return MetTokens()
     except OSError as error:
         log.warning("%s is unreadable, so check that the token file holds no revoked access token: %s", path, error)
-        return {}
-    return {digest: name for digest, _, name in (line.partition(" ") for line in lines)}
+        return MetTokens()

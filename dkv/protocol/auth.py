@@ -34,6 +34,8 @@ PREFIXES_MAX: Final = 256
 The number is limited because each key of a request is compared with all of them.
 """
 
+_ACCESS_PREFIX: Final = "dkv_access_"
+_ACCESS: Final = re.compile(rf"{_ACCESS_PREFIX}[A-Za-z0-9_-]{{43}}")
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]{0,127}")
 _ROOT: Final = re.compile(rf"[!-~]{{{ROOT_CHARS_MIN},{ROOT_CHARS_MAX}}}")
 
@@ -122,11 +124,25 @@ NOBODY: Final = Grant("nobody", Rights())
 """Empty access rights, which a request has until its access token has been checked."""
 
 
-def new_token() -> str:
+def new_root_token() -> str:
+    return _new_token("dkv_")
+
+
+def new_access_token() -> str:
+    """Return a token that no node takes for a root token. It is longer than any that ``new_root_token`` returns."""
+    return _new_token(_ACCESS_PREFIX)
+
+
+def has_access_form(token: str) -> bool:
+    """Whether the token's form shows that it is an access token. Those of dkv 0.18 and older look like root tokens."""
+    return _ACCESS.fullmatch(token) is not None
+
+
+def _new_token(prefix: str) -> str:
     """Return a token of 256 random bits, with a prefix by which secret scanners can recognize it."""
     import secrets  # Imported late, so that commands start faster.
 
-    return f"dkv_{secrets.token_urlsafe(32)}"
+    return prefix + secrets.token_urlsafe(32)
 
 
 def hash_of(token: str) -> str:

@@ -9,6 +9,7 @@ from typing import Final
 from dkv.api.admission.limits import Limits
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import Exchange
+from dkv.api.guard import Guard
 from dkv.api.response import BYTES, Response, StreamedResponse
 from dkv.api.routes.operations import Operations
 from dkv.api.routing import Resource
@@ -85,7 +86,8 @@ class Download(asyncio.Protocol):
 class BackupRoutes:
     """The handler of ``GET /v1/backup``, which limits the number of backups in progress."""
 
-    def __init__(self, operations: Operations, envelope: Envelope, limits: Limits) -> None:
+    def __init__(self, operations: Operations, guard: Guard, envelope: Envelope, limits: Limits) -> None:
+        self._guard = guard
         self._operations = operations
         self._envelope = envelope
         self._limits = limits
@@ -106,6 +108,11 @@ class BackupRoutes:
             backup = await self._operations.backup(exchange.deadline(self._limits.request_timeout_s))
         finally:
             self._preparing -= 1
+        try:
+            self._guard.check_read(exchange, ("",))  # The backup may be newer than the token's revocation.
+        except DkvError:
+            backup.close()
+            raise
         download = Download(self._limits.write_timeout_s)
         task = asyncio.create_task(_send(download, backup, exchange.caller()))
         self._sending.add(task)

@@ -20,7 +20,16 @@ from dkv.api.routing import Resource
 from dkv.api.write_ids import WriteIds
 from dkv.errors import BadRequest, CasMismatch, Forbidden, KeyNotFound, TooLarge
 from dkv.kv.commands import Code, Command, Op, Result, Row, validate, validate_key
-from dkv.protocol.auth import ANYBODY, PREFIXES_MAX, ROW_PREFIX, Rights, TokenRow, hash_of, new_token, validate_name
+from dkv.protocol.auth import (
+    ANYBODY,
+    PREFIXES_MAX,
+    ROW_PREFIX,
+    Rights,
+    TokenRow,
+    hash_of,
+    new_access_token,
+    validate_name,
+)
 from dkv.protocol.levels import Level
 from dkv.store.store import Store
 
@@ -91,7 +100,7 @@ class TokenRoutes:
         others.pop(name, None)
         if len(others) >= TOKENS_MAX:
             raise TooLarge(f"The cluster has {TOKENS_MAX} tokens, which is the limit. Nothing was done; revoke some.")
-        token = new_token()
+        token = new_access_token()
         row = TokenRow(asked.sha256 or hash_of(token), Rights(asked.read, asked.write, asked.admin))
         if any(other.sha256 == row.sha256 for other in others.values()):
             raise BadRequest(
@@ -127,6 +136,7 @@ class TokenRoutes:
     async def _system(self, exchange: Exchange) -> Mapping[str, Row]:
         _refuse_anonymous(exchange)
         await self._store.keys.read((), Level.LINEARIZABLE, deadline=exchange.deadline(self._timeout_s))
+        self._guard.renew_grant(exchange)
         return self._store.keys.system()
 
     async def _write(self, exchange: Exchange, command: Command) -> Result:

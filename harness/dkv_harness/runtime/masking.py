@@ -23,7 +23,7 @@ _VALUE = r"""("[^"]+"|'[^']+'|[^\s&'"]+)"""
 _CREDENTIALS = (
     re.compile(r"(://[^\s/:]{0,200}:)([^\s/]+)(?=@)"),
     re.compile(r"(://[\w.%+-]{0,200}:)(?!\d*[/,])([^\s@,'\"]{1,200})(?=@)"),  # A password whose / was not escaped.
-    re.compile(r"()(\bdkv_(?=[a-z0-9_-]*[A-Z])[\w-]{43}(?![\w-]))"),
+    re.compile(r"()(\bdkv_(?:access_)?(?=[a-z0-9_-]*[A-Z])[\w-]{43}(?![\w-]))"),
     re.compile(r"(\bBearer )([\w.~+/=-]{8,})"),
     re.compile(rf"([?&][\w-]{{0,40}}{_NAME}=){_VALUE}"),
 )

@@ -15,6 +15,7 @@ from dkv.errors import BadRequest, LeaderHint, NoLeader, NotLeader
 from dkv.kv import features
 from dkv.kv.commands import Command, Op
 from dkv.kv.state_machine import KeyValue
+from dkv.node.met_tokens import MetTokens
 from dkv.node.root_tokens import RootTokens
 from dkv.protocol.auth import hash_of
 from dkv.store.contract import View
@@ -221,9 +222,9 @@ async def test_a_lagging_node_catches_up_before_it_accepts_or_refuses_an_access_
 
 def policy_of_file(token, store):
     """The policy of a node that has just read ``token`` from its token file."""
-    tokens = RootTokens({})
+    tokens = RootTokens(MetTokens())
     tokens.listed = (token,)
-    tokens.attach(store.system, tuple, lambda content: None)
+    tokens.attach(store.system, lambda: store.index, tuple, lambda content: None)
     return Policy(
         root_tokens=tokens.current, unconfirmed=tokens.unconfirmed, confirm=tokens.confirm, has_token_file=True
     )

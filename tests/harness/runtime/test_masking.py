@@ -7,7 +7,7 @@ from urllib.parse import quote, quote_plus
 import pytest
 from dkv_harness.runtime import masking
 
-from dkv.protocol.auth import new_token
+from dkv.protocol.auth import new_access_token, new_root_token
 
 
 @pytest.fixture(autouse=True)
@@ -27,11 +27,12 @@ def nothing_hidden(monkeypatch: pytest.MonkeyPatch) -> None:
         ("--node-command 'env PGPASSWORD={} store'", "sesame"),
         ("--node-command 'store --token \"{}\" -v'", "open sesame"),
         ("--header 'Authorization: Bearer {}'", "open.sesame"),
-        ("--any {}", None),
+        ("--any {}", new_root_token),
+        ("--any {}", new_access_token),
     ],
 )
-def test_a_secret_in_a_command_line_is_also_masked_in_later_messages(command: str, secret: str | None) -> None:
-    secret = secret or new_token()
+def test_a_secret_in_a_command_line_is_also_masked_in_later_messages(command, secret) -> None:
+    secret = secret() if callable(secret) else secret
     assert shlex.split(masking.masked_command(*shlex.split(command.format(secret)))) == shlex.split(
         command.format("***")
     )
