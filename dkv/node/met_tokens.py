@@ -20,11 +20,11 @@ _ADMIN: Final = re.compile(r"admin:(\w+):(\d{1,20})")
 
 
 class Stored(NamedTuple):
-    """An access token, as the cluster's state has it at the log index ``index``."""
+    """An access token, as the cluster's state has it at ``log_index``."""
 
     name: str
     is_admin: bool
-    index: int
+    log_index: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,9 +46,9 @@ class MetTokens:
         After a restart, the state may be older than a token. That token is missing too, but is not revoked.
         """
         revoked = {
-            digest: Stored(token.name, is_admin=False, index=index)
+            digest: Stored(token.name, is_admin=False, log_index=index)
             for digest, token in self.admins.items()
-            if digest not in stored and token.index <= index
+            if digest not in stored and token.log_index <= index
         }
         return self.after_meeting(revoked)
 
@@ -60,7 +60,7 @@ class MetTokens:
 
     def encode(self) -> bytes:
         lines = [f"{digest} {name}\n" for digest, name in self.limited.items()]
-        lines += [f"admin:{digest}:{token.index} {token.name}\n" for digest, token in self.admins.items()]
+        lines += [f"admin:{digest}:{token.log_index} {token.name}\n" for digest, token in self.admins.items()]
         return "".join(lines).encode()
 
     @staticmethod
@@ -70,7 +70,7 @@ class MetTokens:
         for line in content.decode("ascii", "replace").splitlines():
             word, _, name = line.partition(" ")
             if admin := _ADMIN.fullmatch(word):
-                admins[admin[1]] = Stored(name, is_admin=True, index=int(admin[2]))
+                admins[admin[1]] = Stored(name, is_admin=True, log_index=int(admin[2]))
             else:
                 limited[word] = name
         return MetTokens(limited).after_meeting(admins)
