@@ -1,10 +1,10 @@
-"""Prevents a node from sending its root access token to a foreign program that listens at a member's REST address.
+"""Prevents a node from sending a token to a foreign program that listens at a member's REST address.
 
-Nodes authenticate their REST calls to each other with that token. Without TLS, a REST call cannot verify who answers. A
-Raft handshake can, because it proves the cluster id and the cluster's secret. So ``PeerCalls`` consults this module
-before every call that would carry the token unencrypted.
+Nodes authenticate their REST calls to each other with the root token, and forward requests with the clients'
+tokens. Without TLS, a REST call cannot verify who answers. A Raft handshake can, because it proves the cluster id and
+the cluster's secret. So a node consults this module before every request that would carry a token unencrypted.
 
-Invariant: the token is sent only to the address of a node that has a Raft link with this node, or that has just passed
+Invariant: a token is sent only to the address of a node that has a Raft link with this node, or that has just passed
 a handshake.
 """
 
@@ -71,7 +71,7 @@ class PeerVerifier:
         self._recalled = [Claim(member, cluster) for member in members]
 
     async def verify(self, rest: str, deadline: float) -> str:
-        """Check whether it is safe to send the root access token to the REST address ``rest``.
+        """Check whether it is safe to send a token to the REST address ``rest``.
 
         Returns "" if it is safe, and otherwise the reason why it is not.
         """
@@ -103,8 +103,8 @@ class PeerVerifier:
     async def _shake_hands(self, claim: Claim, deadline: float) -> None:
         """Check by a Raft handshake that the node described in ``claim`` belongs to the cluster and knows its secret.
 
-        This check precedes a REST call to that node, and decides whether the call may carry the root access token. If
-        the check fails, the call is still made, but without the token. To leave time for that call, the handshake may
+        This check precedes a REST call to that node, and decides whether the call may carry a token. If the check
+        fails, a node's own call is still made, but without the token. To leave time for that call, the handshake may
         use only half of the time until ``deadline``.
         """
         # A handshake replaces any connection with the same identity, such as this node's link.

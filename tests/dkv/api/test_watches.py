@@ -14,6 +14,7 @@ import pytest_asyncio
 import requests
 
 from dkv.api.admission.limits import Limits
+from dkv.api.forwarding.peer_calls import Egress
 from dkv.api.handling import OnFollower
 from dkv.api.response import EVENTS
 from dkv.api.routes import watches as watches_module
@@ -319,6 +320,21 @@ async def test_a_relayed_watch_ends_with_a_not_ready_error_if_the_source_node_fa
         assert await listener.hear(2) == (["k0"] if status == 200 else [])
         assert listener.all.count(b"event: end") == 1
         assert listener.all.endswith(b'"code":"NOT_READY","retryable":true}\n\n')
+
+
+@pytest.mark.asyncio
+async def test_a_watch_with_a_token_is_not_relayed_from_a_node_that_is_not_verified(
+    start_edge: StartEdge, watched: Watched, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def verify(rest: str, deadline: float) -> str:
+        return "the handshake failed"
+
+    await forget(watched, monkeypatch)
+    target = f"/v1/watch?forward=1&from={watched.feed.token((Place(1),))}"
+    async with other_node(watched, b""), start_edge(watched, watched.operations, egress=Egress(verify=verify)) as edge:
+        answer = await edge.ask("GET", target, Authorization="Bearer any")
+    assert answer.status == 503
+    assert "the handshake failed" in answer.body["error"]
 
 
 @pytest.mark.asyncio

@@ -9,7 +9,7 @@ import pytest
 from dkv.client import Client, TlsRequired
 from dkv.errors import NodeExit
 from tests.pki import Pki
-from tests.system.processes import PATIENCE_S, eventually
+from tests.system.processes import PATIENCE_S, cluster, eventually, leading, with_root_token
 
 pytestmark = pytest.mark.slow
 
@@ -86,6 +86,30 @@ def test_a_web_server_at_a_dead_members_address_gets_no_root_token(start, flags)
         finally:
             server.shutdown()
     assert set(authorizations) == {None}
+
+
+def test_a_web_server_at_a_dead_leaders_address_gets_no_forwarded_token(start, tmp_path):
+    nodes = cluster(with_root_token(start, tmp_path), 2)
+    leader = leading(nodes)
+    (follower,) = (node for node in nodes if node is not leader)
+    follower.put("a", "1")
+    leader.end(signal.SIGKILL)
+    authorizations = []
+
+    class Page(BaseHTTPRequestHandler):
+        def do_PUT(self):
+            authorizations.append(self.headers["Authorization"])
+            self.send_error(404)
+
+    host, port = leader.ready["rest"].split(":")
+    with HTTPServer((host, int(port)), Page) as server:
+        threading.Thread(target=server.serve_forever).start()
+        try:
+            reply = follower.ask("PUT", "/v1/kv/a", "2")
+        finally:
+            server.shutdown()
+    assert authorizations == []
+    assert reply.status == 503
 
 
 def test_a_joining_node_with_the_wrong_cluster_secret_logs_why_it_did_not_send_the_root_token(start, flags):
