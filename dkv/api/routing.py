@@ -41,6 +41,8 @@ class Resource(msgspec.Struct, frozen=True):
 
     - ``always``: a GET is served even when the node is overloaded or shutting down, so that operators can see why.
     - ``is_conditional``: the handlers honour ``If-Match`` and ``If-None-Match``.
+    - ``is_for_leader``: an admin's changes are served by the leader, whichever node gets them. This must not be set for
+      a request about the node that gets it.
     - ``need``: the authorization that a request needs. The default is an admin's token, so that no route is left open
       by oversight.
     """
@@ -50,6 +52,7 @@ class Resource(msgspec.Struct, frozen=True):
     always: bool = False
     is_conditional: bool = False
     need: Need = Need.ADMIN
+    is_for_leader: bool = False
 
 
 class Route(msgspec.Struct, frozen=True):
@@ -61,6 +64,7 @@ class Route(msgspec.Struct, frozen=True):
     always: bool
     is_conditional: bool
     need: Need
+    is_for_leader: bool
     meter: RouteMeter
 
     @property
@@ -87,7 +91,16 @@ class Routes:
             template = resource.template
             allow = ", ".join(sorted(handlers))
             meter = metrics.route(template)
-            route = Route(template, handlers, allow, resource.always, resource.is_conditional, resource.need, meter)
+            route = Route(
+                template,
+                handlers,
+                allow,
+                resource.always,
+                resource.is_conditional,
+                resource.need,
+                resource.is_for_leader,
+                meter,
+            )
             prefix, brace, _ = template.partition("{")
             if brace:
                 self._prefixes.append((prefix, route))

@@ -9,13 +9,14 @@ from typing import Final
 import msgspec
 
 from dkv.api.exchange import MARK, STAMP, Exchange
+from dkv.api.guard import Guard
 from dkv.api.stamps import ID_BYTES, Stamp, parse_stamp
 from dkv.errors import BadRequest, MarkExpired, NoLeader, TooLarge
 from dkv.kv import features
 from dkv.kv.batches import BATCH_BYTES_MAX, validate_request
 from dkv.kv.commands import NO_MARK, Command, MarkedId, Row, text_of
 from dkv.protocol import marks
-from dkv.protocol.auth import ANYBODY
+from dkv.protocol.auth import ANYBODY, UNCONFIRMED_ROOT
 from dkv.store.store import Store
 
 MARK_AHEAD_MS_MAX: Final = 365 * 86_400_000
@@ -45,8 +46,9 @@ def _marked(command: Command, name: str, mark: int) -> Command:
 class WriteIds:
     """Adds idempotency ids to one node's writes. ``is_forwardable`` returns whether a request may be forwarded."""
 
-    def __init__(self, store: Store, is_forwardable: Callable[[Exchange], bool]) -> None:
+    def __init__(self, store: Store, guard: Guard, is_forwardable: Callable[[Exchange], bool]) -> None:
         self._store = store
+        self._guard = guard
         self._is_forwardable = is_forwardable
         self._system: Mapping[str, Row] | None = None
         self._scopes_ids = self._takes_marks = self._takes_stamps = False
@@ -63,11 +65,18 @@ class WriteIds:
         tokens share one name. The second is the *mark*, a cluster timestamp. It comes from the request's
         ``X-DKV-Mark``, or from the ``Stamp`` that a forwarding node has added.
 
-        Every write passes through this method, so it also records that the request has been submitted. Raises
-        ``BadRequest``, ``MarkExpired``, ``NotLeader`` or ``NoLeader``.
+        Every write passes through this method, so it also records that the request has been submitted, and stops
+        the write of an unconfirmed root token. That comes last, because the write needs its stamp if it is forwarded.
+        Raises ``BadRequest``, ``MarkExpired``, ``NotLeader``, ``NoLeader`` or ``Unconfirmed``.
         """
-        self._follow_feature_level()
         exchange.attempt.is_submitted = True
+        prepared = self._with_ids(exchange, commands)
+        if exchange.grant is UNCONFIRMED_ROOT:
+            self._guard.check_unconfirmed_write(commands)
+        return prepared
+
+    def _with_ids(self, exchange: Exchange, commands: Sequence[Command]) -> Sequence[Command]:
+        self._follow_feature_level()
         name = exchange.grant.name if self._scopes_ids and exchange.grant is not ANYBODY else ""
         header = exchange.headers.get(MARK)
         if header is None and (stamp := exchange.attempt.stamp or self._stamp(exchange, commands, name)):

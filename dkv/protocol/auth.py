@@ -6,12 +6,12 @@ The cluster stores only the SHA-256 of a token. Tokens are random, so a slow pas
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
 
-from dkv.errors import BadRequest, Forbidden, NoLeader
+from dkv.errors import BadRequest, Forbidden
 
 ROW_PREFIX: Final = "\0token/"
 """The key prefix of the system rows (dkv's own keys in the replicated state) that hold tokens."""
@@ -95,29 +95,12 @@ class Grant:
         )
 
 
-class UnconfirmedRoot(Grant):
-    """The rights of a token in a node's token file, until the node has confirmed that it is no client's access token.
-
-    It allows what works without a leader: reads, and writes while ``may_write`` returns True.
-    """
-
-    __slots__ = ("_may_write",)
-
-    def __init__(self, may_write: Callable[[], bool]) -> None:
-        super().__init__("root", Rights(read=("",)))
-        self._may_write = may_write
-
-    def check_write(self, key: str) -> None:
-        if self._may_write():
-            return
-        raise NoLeader(
-            "This node has had no leader since it read its token file, so it cannot write. Nothing was done; try "
-            "another node, or retry shortly.",
-            retry_after_s=0.1,
-        )
-
-
 ROOT: Final = Grant("root", Rights(admin=True))
+UNCONFIRMED_ROOT: Final = Grant("root", Rights(write=("",)))
+"""The rights of a token in a node's token file, until the node has confirmed that it is no client's access token.
+
+Its writes get as far as the choice of the node that serves them (``Guard.check_unconfirmed_write``).
+"""
 ANYBODY: Final = Grant("anonymous", Rights(admin=True))
 """Full access rights, which are given to a request that does not need an access token."""
 NOBODY: Final = Grant("nobody", Rights())

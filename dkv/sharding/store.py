@@ -169,6 +169,13 @@ class ShardedStore:
     def check_leader(self) -> None:
         self._home.store.check_leader()
 
+    def check_leader_for(self, commands: Sequence[Command]) -> None:
+        if _is_for_home(commands[0]):
+            self.check_leader()
+        else:
+            slots = _slots_of(commands)
+            self._redirect(self._group_of(slots), slots)
+
     def stored_bytes(self, key: str) -> int:
         local = self._routing.local.get(self._routing.owners[slot_of(key)])
         return 0 if local is None else local.store.stored_bytes(key)
@@ -200,8 +207,7 @@ class ShardedStore:
         return results
 
     def begin_write(self, commands: Sequence[Command], ticket: Ticket, *, deadline: float) -> Waiter | None:
-        first = commands[0]
-        if first.op in UNROUTED or first.key.startswith(SYSTEM_PREFIX):
+        if _is_for_home(commands[0]):
             return self._home.store.begin_write(commands, ticket, deadline=deadline)
         self._check(commands)
         slots = _slots_of(commands)
@@ -428,6 +434,11 @@ def _led_by(group: GroupId, leader: LeaderHint) -> NotLeader:
     redirect = NotLeader(text, leader=leader)
     redirect.group = group
     return redirect
+
+
+def _is_for_home(command: Command) -> bool:
+    """Whether the home group (group 1) serves the command, whatever its key's slot."""
+    return command.op in UNROUTED or command.key.startswith(SYSTEM_PREFIX)
 
 
 def _slots_of(commands: Sequence[Command]) -> list[int]:

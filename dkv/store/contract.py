@@ -242,6 +242,10 @@ class Keys(Protocol):
         """Raise ``NotLeader`` if every write would be redirected at this moment."""
         ...
 
+    def check_leader_for(self, commands: Sequence[Command]) -> None:
+        """Raise ``NotLeader`` if a write of these commands would be redirected at this moment."""
+        ...
+
     def stored_bytes(self, key: str) -> int:
         """Return the approximate size of the key's value, or 0 if this node does not have the key."""
         ...

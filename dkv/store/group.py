@@ -299,6 +299,9 @@ class GroupStore:
         if not self._replica.is_leader and self._knows_leader():
             raise self.not_leader()
 
+    def check_leader_for(self, commands: Sequence[Command]) -> None:
+        self.check_leader()
+
     def stored_bytes(self, key: str) -> int:
         return self._replica.machine.stored_bytes(key)
 

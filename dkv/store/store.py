@@ -93,6 +93,9 @@ class NotReadyStore:
     def check_leader(self) -> None:
         self._refuse()
 
+    def check_leader_for(self, commands: Sequence[Command]) -> None:
+        self._refuse()
+
     def stored_bytes(self, key: str) -> int:
         return 0
 

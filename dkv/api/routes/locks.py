@@ -202,7 +202,7 @@ class LockRoutes:
         return [
             Resource(PATH, {"GET": self._list, "POST": self._renew_several}, need=Need.TOKEN),
             Resource(f"{PATH}/{{lock}}", by_name, need=Need.TOKEN),
-            Resource(f"{UNLOCK_PATH}/{{lock}}", {"POST": self._revoke}),
+            Resource(f"{UNLOCK_PATH}/{{lock}}", {"POST": self._revoke}, is_for_leader=True),
         ]
 
     # Reading

@@ -36,8 +36,14 @@ class ShardRoutes:
 
     def resources(self) -> list[Resource]:
         return [
-            Resource(PATH, {"GET": self._get, "PATCH": self._configure}, always=True, need=Need.ADMIN_TO_CHANGE),
-            Resource(f"{PATH}/moves", {"POST": self._move}),
+            Resource(
+                PATH,
+                {"GET": self._get, "PATCH": self._configure},
+                always=True,
+                need=Need.ADMIN_TO_CHANGE,
+                is_for_leader=True,
+            ),
+            Resource(f"{PATH}/moves", {"POST": self._move}, is_for_leader=True),
         ]
 
     async def _get(self, exchange: Exchange) -> Response:

@@ -9,6 +9,7 @@ from typing import Annotated, Final
 import msgspec
 
 from dkv.api.admission.limits import Limits
+from dkv.api.confirming import leave_to_leader
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import IDEMPOTENCY_KEY, Exchange
 from dkv.api.guard import Guard, token_rows
@@ -86,7 +87,7 @@ class TokenRoutes:
         by_name = {"PUT": self._create, "PATCH": self._update, "DELETE": self._revoke}
         return [
             Resource(PATH, {"GET": self._list}),
-            Resource(f"{PATH}/{{token}}", by_name),
+            Resource(f"{PATH}/{{token}}", by_name, is_for_leader=True),
         ]
 
     async def _list(self, exchange: Exchange) -> Response:
@@ -96,7 +97,7 @@ class TokenRoutes:
     async def _create(self, exchange: Exchange) -> Response:
         name = _name(exchange)
         asked = _parse(await exchange.body(), NewToken)
-        others = token_rows(await self._system(exchange))
+        others = token_rows(await self._system_to_change(exchange))
         others.pop(name, None)
         if len(others) >= TOKENS_MAX:
             raise TooLarge(f"The cluster has {TOKENS_MAX} tokens, which is the limit. Nothing was done; revoke some.")
@@ -113,7 +114,7 @@ class TokenRoutes:
     async def _update(self, exchange: Exchange) -> Response:
         name = _name(exchange)
         rights = _parse(await exchange.body(), Rights)
-        system = await self._system(exchange)
+        system = await self._system_to_change(exchange)
         before = token_rows(system).get(name)
         if before is None:
             raise _no_such(name)
@@ -132,6 +133,12 @@ class TokenRoutes:
         if not (await self._write(exchange, Command(Op.DELETE, ROW_PREFIX + name))).found:
             raise _no_such(name)
         return self._envelope.json(exchange, {"name": name, "revoked": True})
+
+    async def _system_to_change(self, exchange: Exchange) -> Mapping[str, Row]:
+        """Like ``_system``, but only at the leader. A follower that lags could not finish the read."""
+        _refuse_anonymous(exchange)
+        leave_to_leader(exchange, self._store)
+        return await self._system(exchange)
 
     async def _system(self, exchange: Exchange) -> Mapping[str, Row]:
         _refuse_anonymous(exchange)

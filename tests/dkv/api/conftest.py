@@ -146,6 +146,9 @@ class FakeStore:
         if self.fail is not None:
             raise self.fail
 
+    def check_leader_for(self, commands: Sequence[Command]) -> None:
+        self.check_leader()
+
     def write_queue(self, commands: Sequence[Command], group: int) -> None:
         return None
 

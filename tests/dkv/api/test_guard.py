@@ -1,17 +1,20 @@
 """Tokens, and a client's hold on its cluster, on every route and both ways through HTTP."""
 
 import asyncio
-from unittest.mock import Mock
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from dkv.api.admission.limits import Limits
+from dkv.api.confirming import CONFIRM_S
+from dkv.api.forwarding.peer_calls import Egress
 from dkv.api.guard import Policy
 from dkv.api.handling import OnFollower
 from dkv.api.openapi.operations import OPERATIONS
 from dkv.client import AsyncClient, Unauthorized, WrongCluster
 from dkv.client.kernel.retry import Retry
-from dkv.errors import BadRequest, LeaderHint, NoLeader, NotLeader
+from dkv.errors import BadRequest, LeaderHint, NoLeader, NotLeader, Timeout
 from dkv.kv import features
 from dkv.kv.commands import Command, Op
 from dkv.kv.state_machine import KeyValue
@@ -243,6 +246,109 @@ async def test_a_lagging_node_catches_up_before_the_token_in_its_file_may_write_
         store.machine, store.index = leader.store.machine, leader.store.index
         store.gate.set()
         assert (await answer).status == (200 if is_root else 403)
+
+
+FOR_THE_LEADER = [
+    *requests_for("a")[1],
+    ("PUT", "/v1/tokens/a", {}),
+    ("PATCH", "/v1/tokens/a", {"admin": True}),
+    ("DELETE", "/v1/tokens/a"),
+    ("POST", "/v1/unlock/a"),
+    ("POST", "/leader"),
+    ("DELETE", "/nodes/n3"),
+    ("PATCH", "/v1/shards", {"groups": 2}),
+    ("POST", "/v1/shards/moves", {"group": 2, "leader": "n3"}),
+]
+FOR_THIS_NODE = [("POST", "/leave"), ("GET", "/v1/backup"), ("GET", "/v1/tokens")]
+
+
+def lagging_store(leader=None):
+    """A store whose reads time out. It follows the edge ``leader``, or leads if there is none."""
+    store = FakeStore("n2", fail=leader and NotLeader("No.", leader=LeaderHint("n1", leader.rest)))
+    store.read = AsyncMock(side_effect=Timeout("Too late."))
+    return store
+
+
+@pytest.mark.parametrize(("token", "status"), [(ROOTS[0], 200), ("a-token-that-only-this-file-has", 401)])
+async def test_a_lagging_follower_leaves_an_unconfirmed_token_to_the_leader(start_edge, token, status):
+    headers = {"Authorization": f"Bearer {token}"}
+    async with start_edge(policy=policy()) as leader:
+        store = lagging_store(leader)
+        async with start_edge(store, policy=policy_of_file(token, store)) as follower:
+            for request in FOR_THE_LEADER:
+                answer = await follower.ask(*request, **headers)
+                assert (answer.status, answer.headers["X-DKV-Node"]) == (status, "n1"), request
+                assert (await follower.ask(*request, **headers, X_DKV_Keeps_Token="1")).status == 307, request
+            assert store.writes == store.read.mock_calls == follower.operations.calls == []
+
+
+@pytest.mark.parametrize("leads", [False, True])
+async def test_a_node_that_cannot_confirm_a_token_neither_acts_nor_passes_on_a_request_about_itself(start_edge, leads):
+    async with start_edge(policy=policy()) as leader:
+        store = lagging_store(None if leads else leader)
+        async with start_edge(store, policy=policy_of_file(ROOTS[0], store), clock=standing_clock()) as edge:
+            for request in FOR_THIS_NODE + FOR_THE_LEADER * leads:
+                answer = await edge.ask(*request, **ROOT)
+                assert (answer.status, answer.body["outcome"]) == (503, "not_applied"), request
+            assert {call.kwargs["deadline"] for call in store.read.mock_calls} == {standing_clock().now() + CONFIRM_S}
+            assert store.writes == edge.operations.calls == leader.operations.calls == []
+
+
+@pytest.mark.parametrize("asked", [("POST", "/", {"cmd": "incr", "key": "a"}), ("DELETE", "/nodes/n3")])
+async def test_a_forwarded_request_of_an_unconfirmed_token_has_an_unknown_outcome_if_its_reply_is_lost(
+    start_edge, asked
+):
+    received = []
+
+    async def hang_up(reader, writer):
+        received.append(await reader.readuntil(b"\r\n\r\n"))
+        writer.close()
+
+    async with await asyncio.start_server(hang_up, "127.0.0.1", 0) as server:
+        store = lagging_store(SimpleNamespace(rest=f"127.0.0.1:{server.sockets[0].getsockname()[1]}"))
+        async with start_edge(store, policy=policy_of_file(ROOTS[0], store)) as follower:
+            assert (await follower.ask(*asked, **ROOT)).body["outcome"] == "unknown"
+    assert len(received) == 1
+
+
+async def test_a_lagging_follower_passes_changes_of_tokens_on_without_a_read(start_edge):
+    async with start_edge(policy=policy()) as leader, start_edge(lagging_store(leader), policy=policy()) as follower:
+        for method in ("PUT", "PATCH"):
+            assert (await follower.ask(method, "/v1/tokens/a", {"read": [method]}, **ROOT)).status == 200
+
+
+@pytest.mark.parametrize("path", ["/v1/tokens", "/v1/backup"])
+async def test_an_old_admins_token_in_the_file_is_shown_nothing_once_the_node_learns_of_its_revocation(
+    start_edge, path
+):
+    token = "b" * 20
+    async with start_edge(policy=policy()) as leader:
+        await leader.ask("PUT", "/v1/tokens/boss", {"admin": True, "sha256": hash_of(token)}, **ROOT)
+    store = FakeStore(machine=leader.store.machine, index=leader.store.index)
+    own = policy_of_file(token, store)
+    own.confirm([token])
+    backup = Mock()
+
+    async def revoke(*arguments, **options):
+        store.machine = KeyValue()
+        return backup
+
+    async with start_edge(store, policy=own) as edge:
+        store.read = edge.operations.backup = revoke
+        assert (await edge.ask("GET", path, Authorization=f"Bearer {token}")).status == 401
+    assert backup.close.called == (path == "/v1/backup")
+
+
+async def test_a_request_is_forwarded_with_its_token_only_to_a_verified_node(start_edge):
+    verify = AsyncMock(return_value="the handshake failed")
+    async with start_edge() as leader, start_edge(lagging_store(leader), egress=Egress(verify=verify)) as follower:
+        refused = await follower.ask("PUT", "/v1/kv/a?forward=1", "v", **ROOT)
+        assert (refused.status, refused.body["outcome"]) == (503, "not_applied")
+        assert "the handshake failed" in refused.body["error"]
+        assert leader.store.writes == []
+        assert (await follower.ask("PUT", "/v1/kv/a?forward=1", "v")).status == 200
+        verify.return_value = ""
+        assert (await follower.ask("PUT", "/v1/kv/a?forward=1", "v", **ROOT)).status == 200
 
 
 async def test_without_a_leader_a_new_root_token_reads_and_its_writes_may_be_retried(start_edge):
