@@ -1,6 +1,7 @@
 """A client's token in a node's token file gains no rights, and the real root token keeps working."""
 
 import json
+import os
 import signal
 from urllib.request import Request, urlopen
 
@@ -36,8 +37,8 @@ def make_token(node, form="old", **rights):
     return token
 
 
-def set_disk(node, **faults):
-    url = f"http://127.0.0.1:{node.ready['fault_port']}/faults/disk"
+def set_faults(node, part, faults):
+    url = f"http://127.0.0.1:{node.ready['fault_port']}/faults/{part}"
     urlopen(Request(url, json.dumps(faults).encode(), method="PUT"), timeout=PATIENCE_S).close()
 
 
@@ -138,20 +139,21 @@ def test_a_token_that_was_met_on_a_full_disk_is_saved_later(start, tmp_path):
     node = with_root_token(start, tmp_path)("n1", "--fault-port", "0")
     file = tmp_path / "root.token"
     web = make_token(node)
-    set_disk(node, full=True)
+    set_faults(node, "disk", {"full": True})
     file.write_text(f"{file.read_text()}\n{web}")
     eventually(lambda: f"{LIMITED_FILE} could not be written" in node.output(), True)
-    set_disk(node)
+    set_faults(node, "disk", {})
     eventually((tmp_path / "n1" / LIMITED_FILE).exists, True)
     assert hash_of(web) in (tmp_path / "n1" / LIMITED_FILE).read_text()
 
 
-def test_a_follower_that_cannot_catch_up_passes_the_requests_of_a_new_root_token_on(start, tmp_path):
+def test_a_follower_that_is_catching_up_passes_the_requests_of_a_new_root_token_on(start, tmp_path):
     nodes = cluster(with_root_token(start, tmp_path), 3, "--fault-port", "0")
     leader = leading(nodes)
     follower = next(node for node in nodes if node is not leader)
-    set_disk(follower, full=True)
-    leader.put("a", "1")
+    set_faults(follower, "links", {leader.name: {"receive": {"rate_bytes_s": 60_000}}})
+    for number in range(300):  # The follower needs over two minutes for these.
+        leader.put(f"large/{number}", os.urandom(15_000).hex())
     new_root = new_root_token()
     file = tmp_path / "root.token"
     file.write_text(f"{file.read_text()}\n{new_root}")
