@@ -6,12 +6,12 @@ The cluster stores only the SHA-256 of a token. Tokens are random, so a slow pas
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
 
-from dkv.errors import BadRequest, Forbidden, NoLeader
+from dkv.errors import BadRequest, Forbidden
 
 ROW_PREFIX: Final = "\0token/"
 """The key prefix of the system rows (dkv's own keys in the replicated state) that hold tokens."""
@@ -34,6 +34,8 @@ PREFIXES_MAX: Final = 256
 The number is limited because each key of a request is compared with all of them.
 """
 
+_ACCESS_PREFIX: Final = "dkv_access_"
+_ACCESS: Final = re.compile(rf"{_ACCESS_PREFIX}[A-Za-z0-9_-]{{43}}")
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]{0,127}")
 _ROOT: Final = re.compile(rf"[!-~]{{{ROOT_CHARS_MIN},{ROOT_CHARS_MAX}}}")
 
@@ -93,40 +95,37 @@ class Grant:
         )
 
 
-class UnconfirmedRoot(Grant):
-    """The rights of a token in a node's token file, until the node has confirmed that it is no client's access token.
-
-    It allows what works without a leader: reads, and writes while ``may_write`` returns True.
-    """
-
-    __slots__ = ("_may_write",)
-
-    def __init__(self, may_write: Callable[[], bool]) -> None:
-        super().__init__("root", Rights(read=("",)))
-        self._may_write = may_write
-
-    def check_write(self, key: str) -> None:
-        if self._may_write():
-            return
-        raise NoLeader(
-            "This node has had no leader since it read its token file, so it cannot write. Nothing was done; try "
-            "another node, or retry shortly.",
-            retry_after_s=0.1,
-        )
-
-
 ROOT: Final = Grant("root", Rights(admin=True))
+UNCONFIRMED_ROOT: Final = Grant("root", Rights(write=("",)))
+"""The rights of a token in a node's token file, until the node has confirmed that it is no client's access token.
+
+Its writes get as far as the choice of the node that serves them (``Guard.check_unconfirmed_write``).
+"""
 ANYBODY: Final = Grant("anonymous", Rights(admin=True))
 """Full access rights, which are given to a request that does not need an access token."""
 NOBODY: Final = Grant("nobody", Rights())
 """Empty access rights, which a request has until its access token has been checked."""
 
 
-def new_token() -> str:
+def new_root_token() -> str:
+    return _new_token("dkv_")
+
+
+def new_access_token() -> str:
+    """Return a token that no node takes for a root token. It is longer than any that ``new_root_token`` returns."""
+    return _new_token(_ACCESS_PREFIX)
+
+
+def has_access_form(token: str) -> bool:
+    """Whether the token's form shows that it is an access token. Those of dkv 0.18 and older look like root tokens."""
+    return _ACCESS.fullmatch(token) is not None
+
+
+def _new_token(prefix: str) -> str:
     """Return a token of 256 random bits, with a prefix by which secret scanners can recognize it."""
     import secrets  # Imported late, so that commands start faster.
 
-    return f"dkv_{secrets.token_urlsafe(32)}"
+    return prefix + secrets.token_urlsafe(32)
 
 
 def hash_of(token: str) -> str:
