@@ -12,15 +12,12 @@ import time
 from collections.abc import Callable, Collection
 from typing import Final
 
-from dkv.client import forks, uwsgi
+from dkv.client import forks
 
 type Thread = threading.Thread
 
 REQUEST_THREADS: Final = ("dkv-send", "dkv-probe", "dkv-lookup")
 """The names of the threads that a call may leave behind. Each ends with its request."""
-
-FINISH_S: Final = 5.0
-"""How long a call waits for those before uWSGI forks. Each takes a second at most, unless a name server is down."""
 
 _parked: list[threading.Event] = []
 """Keeps the greenlets that wait for ever from being collected, which would end them."""
@@ -59,12 +56,6 @@ def join(names: Collection[str], timeout_s: float) -> None:
         running[0].join(max(deadline - time.monotonic(), 0.0))
         if running[0].is_alive() or time.monotonic() >= deadline:
             return
-
-
-def finish_requests_if_uwsgi_forks() -> None:
-    """Keep the program from going on while a request's thread runs, if uWSGI may fork its workers next."""
-    if uwsgi.forks_unsafely() and not threading.current_thread().name.startswith("dkv-"):
-        join(REQUEST_THREADS, FINISH_S)
 
 
 def _run(work: Callable[[], object]) -> None:

@@ -7,14 +7,18 @@ hang before any Python code runs. So no thread of the client should run there on
 from __future__ import annotations
 
 import sys
+import threading
 from functools import cache
 from typing import Final
 
-from dkv.client import forks
+from dkv.client import forks, threads
 from dkv.client.logs import log_warning
 
 HOOKS_OPTION: Final = "py-call-uwsgi-fork-hooks"
 """The option with which uWSGI forks as Python does."""
+
+FINISH_S: Final = 5.0
+"""How long a call waits for its requests' threads. Each takes a second at most, unless a name server is down."""
 
 _OFF: Final = (b"false", b"off", b"no", b"0")
 """The values that turn an option of uWSGI off."""
@@ -34,6 +38,12 @@ def forks_unsafely() -> bool:
     option = server.opt.get(HOOKS_OPTION, b"off")
     last = option[-1] if isinstance(option, list) else option
     return isinstance(last, bytes) and last.lower() in _OFF
+
+
+def finish_requests_before_fork() -> None:
+    """Keep the program from going on while a request's thread runs, if uWSGI may fork its workers next."""
+    if forks_unsafely() and not threading.current_thread().name.startswith("dkv-"):
+        threads.join(threads.REQUEST_THREADS, FINISH_S)
 
 
 def warn_of_lasting_thread(user: str) -> None:

@@ -190,7 +190,7 @@ class ThreadFollower(Follower["Watch"]):
         """End all threads of this follower before uWSGI forks, and return its ``successor``."""
         paused = self.successor()
         self.close(FRESH_S)
-        threads.finish_requests_if_uwsgi_forks()
+        uwsgi.finish_requests_before_fork()
         if self.thread is not None and self.thread.is_alive():
             uwsgi.warn_of_lasting_thread("a mirror that cannot finish its request")
         return paused
