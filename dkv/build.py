@@ -67,8 +67,17 @@ installed.
 RUNTIME_FOLDER: Final = "runtime"
 """The folder for dkv's patched copy of one file of mypyc's C runtime. It is searched before mypyc's own folder."""
 
-DEPRECATED_THROW: Final = "PyObject_CallFunctionObjArgs(_m, type, value, traceback, NULL)"
-CORRECTED_THROW: Final = "PyObject_CallOneArg(_m, value)"
+CORRECTIONS: Final = {
+    # A cancelled coroutine passes the exception on to the object that it awaits. mypyc calls ``throw`` with three
+    # arguments, which is deprecated. Under ``-W error``, the warning would be raised in place of the cancellation.
+    "PyObject_CallFunctionObjArgs(_m, type, value, traceback, NULL)": "PyObject_CallOneArg(_m, value)",
+    # mypyc expects the library beside its package, but it is inside. A module's ``__file__`` and ``__loader__`` would
+    # name a file that does not exist, and Python would warn whenever it prints a traceback through that module.
+    "PyUnicode_Substring(shared_lib_file, 0, sep)": (
+        "PyUnicode_Substring(shared_lib_file, 0, PyUnicode_FindChar(shared_lib_file, sep_char, 0, sep, -1))"
+    ),
+}
+"""The expressions in mypyc's ``misc_ops.c`` that dkv replaces, each with its replacement."""
 
 
 class Compile(BuildHookInterface):
@@ -138,15 +147,13 @@ def _compiler() -> list[str]:
 
 
 def _write_corrected_runtime(folder: Path) -> None:
-    """Write a patched copy of mypyc's ``misc_ops.c``, which avoids a deprecation warning when a task is cancelled.
-
-    A cancelled coroutine passes the exception on to the object that it awaits. mypyc does that by calling ``throw(type,
-    value, traceback)``, which is deprecated since Python 3.12. Under ``-W error``, the warning would be raised in place
-    of the cancellation. The patched copy calls ``throw`` with one argument, as Python's own coroutines do.
-    """
+    """Write a copy of mypyc's ``misc_ops.c`` that has the ``CORRECTIONS``."""
     source = resources.files("mypyc").joinpath("lib-rt", "misc_ops.c").read_text(encoding="utf-8")
+    for wrong, corrected in CORRECTIONS.items():
+        assert source.count(wrong) == 1, f"this version of mypyc does not have {wrong} exactly once"
+        source = source.replace(wrong, corrected)
     folder.mkdir()
-    (folder / "misc_ops.c").write_text(source.replace(DEPRECATED_THROW, CORRECTED_THROW), encoding="utf-8")
+    (folder / "misc_ops.c").write_text(source, encoding="utf-8")
 
 
 def _parallel_flags(scratch: Path) -> list[str]:

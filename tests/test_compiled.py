@@ -80,6 +80,13 @@ def test_compiled_modules_avoid_constructs_that_mypyc_treats_differently() -> No
     assert not found, "\n".join(found)
 
 
+@pytest.mark.slow
+def test_each_module_names_its_own_file_so_that_a_traceback_prints_without_a_warning() -> None:
+    for module in map(importlib.import_module, MODULES):
+        assert Path(module.__file__).is_file()
+        assert module.__loader__ == module.__spec__.loader
+
+
 @pytest.mark.parametrize(
     "source",
     [
