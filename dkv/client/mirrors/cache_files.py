@@ -5,7 +5,8 @@ Invariants:
 - A file counts only if this user, root or the folder's owner owns it, and not everyone may write it. Kubernetes makes
   files writable for their group, and an image may bring a cache that root owns.
 - A file that dkv did not write, or that this user cannot read, is never overwritten.
-- Root gives the files that it writes to the folder's owner, whose service could not use them otherwise.
+- Root gives the files that it writes to the folder's owner, whose service could not use them otherwise. In a folder
+  of root's, it leaves another user's file alone, which that user could not replace in turn.
 """
 
 from __future__ import annotations
@@ -63,14 +64,29 @@ def read(path: str) -> bytes:
 
 
 def check_replaceable(path: str) -> None:
-    """Raise ``NotOurs`` unless the file is missing, or begins as a mirror's does. An unreadable one is renamed."""
+    """Raise ``NotOurs`` unless the file is missing, or begins as a mirror's does. An unreadable one is renamed.
+
+    Raises ``Untrusted`` if root would take the file from another user.
+    """
     try:
         _open_ours(path).close()
+        if os.geteuid() == _owner_of_folder(path) == _ROOT:
+            _check_owner(path, os.lstat(path))
     except FileNotFoundError:
         pass
     except PermissionError:
         if not _rename_unreadable(path):
             raise
+
+
+def make_folder(path: str) -> None:
+    """Create a folder and those above it. Root gives each to the owner of the folder in which it is created."""
+    if os.path.isdir(path):
+        return
+    make_folder(os.path.dirname(path))
+    with suppress(FileExistsError):
+        os.mkdir(path)
+        _give_new_folder_away(path)
 
 
 @contextmanager
@@ -155,6 +171,17 @@ def _check_owner(path: str, found: os.stat_result) -> None:
 
 def _owner_of_folder(path: str) -> int:
     return os.stat(os.path.dirname(path)).st_uid
+
+
+def _give_new_folder_away(path: str) -> None:
+    """As root, give a new folder away. One with content may have been put in its place, and stays."""
+    folder = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+    try:
+        if os.geteuid() == _ROOT and not os.listdir(folder):
+            with suppress(OSError):  # Root may lack that right, as in a container or on NFS.
+                os.fchown(folder, _owner_of_folder(path), -1)
+    finally:
+        os.close(folder)
 
 
 def _give_to_folders_owner(file: FileIO, path: str) -> None:

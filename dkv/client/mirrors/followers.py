@@ -84,6 +84,7 @@ class Follower[W]:
         health = client._health(Subject.MIRROR)
         rng = random.SystemRandom()
         self.state = Following(prefix, health, client._clock, lambda: locks.now(), rng, self._notify, self._save)
+        self._skips_wait = False
 
     def read_cache(self) -> None:
         if self._path is not None and (saved := cache.load(self._path, self.prefix)) is not None:
@@ -91,24 +92,29 @@ class Follower[W]:
 
     @contextmanager
     def entering(self, fallback: Values | None) -> Iterator[None]:
-        """Surround the wait for the first load with what precedes it, and with the beginning of the program's block.
-
-        With older keys to show, the wait is skipped if another mirror of the client has just waited in vain.
-        """
+        """Surround the wait for the first load with what precedes it, and with the beginning of the program's block."""
         self.read_cache()
         if self.state.snapshot is None and fallback is not None:
             self.state.begin_from_fallback(fallback)
+        with self.sharing_wait():
+            yield
+        self.state.begin_block()
+
+    @contextmanager
+    def sharing_wait(self) -> Iterator[None]:
+        """Surround the wait for the first load in this process, so that in an outage the waits do not add up.
+
+        With older keys to show, the wait is skipped if another mirror of the client has just waited in vain.
+        """
         session = self.client._session
         served_before = session.nodes.served_count
         waited_at, served_then = session.unserved_wait
         is_in_vain = served_then == served_before and time.monotonic() - waited_at < RECENT_S
-        skips_wait = is_in_vain and self.state.snapshot is not None
-        if skips_wait:
-            self.state.stop_waiting()
+        self._skips_wait |= is_in_vain and self.state.snapshot is not None
+        waits = not self._skips_wait and not self.state.is_decided
         yield
-        if not skips_wait and self.state.trouble is not None and session.nodes.served_count == served_before:
+        if waits and self.state.trouble is not None and session.nodes.served_count == served_before:
             session.unserved_wait = time.monotonic(), served_before
-        self.state.begin_block()
 
     def _notify(self) -> None:
         raise NotImplementedError
@@ -131,7 +137,6 @@ class ThreadFollower(Follower["Watch"]):
         """Closing this ends the open call, which might otherwise retry for its whole timeout."""
         self._fresh_by = math.inf
         self._is_successor = False
-        self._skips_wait = False
 
     @property
     def thread(self) -> threads.Thread | None:
@@ -270,6 +275,8 @@ class TaskFollower(Follower["AsyncWatch"]):
         import asyncio
 
         self._task = asyncio.create_task(self._run(), name="dkv-mirror")
+        if self._skips_wait:
+            self.state.stop_waiting()
         with suppress(TimeoutError):
             async with asyncio.timeout(None if self.state.snapshot is None else FRESH_S):
                 while not self.state.is_decided:

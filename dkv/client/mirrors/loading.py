@@ -8,7 +8,8 @@
 
 Invariant: from the goal on, each key has the value that it has at the watch's position. The key's last change since the
 first page has been applied, and a key without such a change was the same in all those states, or had expired. A scan of
-a single page is consistent by itself, and needs no goal.
+a single page is consistent by itself, and needs no goal. The exception is a key whose TTL a renewal shortens so much
+that it expires during the scan. That causes no event, so the key stays until the watch reports its expiry.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from dkv.client.requests.calls import Call
 from dkv.client.requests.protocol import Reply
 from dkv.client.requests.scans import PAGE_KEYS_MAX, Item, Page, Paging, key_of
 from dkv.client.requests.steps import Done
-from dkv.client.watches.watching import Changes, MirrorTerms, WatchEvent, Watching
+from dkv.client.watches.watching import ATTEMPT_S, BRIEF_ATTEMPT_S, Changes, MirrorTerms, WatchEvent, Watching
 from dkv.errors import Busy, Compacted, DkvError, Outcome, Timeout, Unreachable
 from dkv.protocol.positions import entries_until
 
@@ -49,6 +50,9 @@ RETRY: Final = Retry(base_s=0.5, max_s=4.0)
 
 CLOCK_LAG_S: Final = 2.0
 """How far the node that states a key's time to live may be behind the leader's clock. It is milliseconds as a rule."""
+
+ROUND_TRIPS_MAX: Final = 4
+"""How many round trips opening a watch may take: for TCP, for TLS, and for its request. A page takes at least one."""
 
 _LEVEL: Final = "linearizable"
 
@@ -97,6 +101,8 @@ class Load:
         """The keys of ``values`` that no longer exist, until the watch has reported a change of them."""
         self._began_at = self._advanced_at = clock()
         self._heard_at: float | None = None
+        self._quickest_s = math.inf
+        """The time that the quickest request has taken."""
 
     def scanning(self) -> Steps[None]:
         paging = Paging(self._prefix, "", _LEVEL, PAGE_KEYS_MAX, False, Item.of)
@@ -128,10 +134,16 @@ class Load:
             self._goal = page.token
 
     def catching_up(self, *, is_urgent: bool) -> Steps[Watching]:
-        """Open the watch, apply its changes up to the goal, and return it. See ``MirrorTerms`` for ``is_urgent``."""
-        terms = MirrorTerms(self._health, self.cluster, self._goal if self._entries_left() else "", is_urgent=is_urgent)
+        """Open the watch, apply its changes up to the goal, and return it.
+
+        It ``is_urgent`` if the program will soon go on with older keys. A frozen node must not use up that time, so the
+        first attempt is as brief as the link allows.
+        """
+        terms = MirrorTerms(self._health, self.cluster, self._goal if self._entries_left() else "")
+        brief_s = min(max(BRIEF_ATTEMPT_S, ROUND_TRIPS_MAX * self._quickest_s), ATTEMPT_S)
+        first = OpenWatch(self.token, terms._replace(first_attempt_s=brief_s) if is_urgent else terms)
         try:
-            watching: Watching = yield from self._patiently(OpenWatch(self.token, terms))
+            watching: Watching = yield from self._patiently(first, again=OpenWatch(self.token, terms))
             while left := self._entries_left() + len(self._gone):
                 self._take((yield ReadWatch()))
                 self._check_progress(left)
@@ -183,8 +195,8 @@ class Load:
 
         return replace(call, parse=parse, parse_refused=note)
 
-    def _patiently(self, step: Step) -> Steps[Any]:
-        """Take the step, and repeat it while the nodes are overloaded. So the load loses none of its pages."""
+    def _patiently(self, step: Step, again: Step | None = None) -> Steps[Any]:
+        """Take the step, and repeat it, or ``again``, while the nodes are overloaded. So the load loses no page."""
         pauses = 0
         while True:
             began_at = self._clock()
@@ -196,10 +208,12 @@ class Load:
                 self._health.failed(error, self._clock() - began_at)
             else:
                 self._advanced_at = self._heard_at = self._clock()
+                self._quickest_s = min(self._quickest_s, self._clock() - began_at)
                 self._health.served()
                 return result
             yield Pause(RETRY.pause_s(pauses, self._rng))
             pauses += 1
+            step = again or step
 
     def _should_retry(self, error: DkvError) -> bool:
         now = self._clock()

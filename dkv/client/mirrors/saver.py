@@ -10,7 +10,7 @@ from dkv.client import forks, threads
 from dkv.client.logs import log_warning
 from dkv.client.mirrors import cache
 from dkv.client.mirrors.cache import Saved
-from dkv.client.mirrors.cache_files import NotOurs
+from dkv.client.mirrors.cache_files import NotOurs, Untrusted
 from dkv.client.mirrors.loading import Values
 from dkv.client.wakeups import Wakeups
 from dkv.runtime.certificates import explain
@@ -77,7 +77,7 @@ class Saver:
             self._store_when_unlocked(state, is_last=is_last)
         except cache.TooSoon as error:
             return error.left_s
-        except (OSError, NotOurs) as error:
+        except (OSError, NotOurs, Untrusted) as error:
             self._warn_once(explain(error))
         else:
             self._stored = state

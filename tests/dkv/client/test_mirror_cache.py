@@ -267,6 +267,27 @@ def test_root_gives_the_cache_and_its_lock_to_the_folders_owner_and_not_to_the_e
 
 
 @pytest.mark.root
+def test_root_gives_the_folders_that_it_creates_to_the_owner_of_the_one_above(folder):
+    os.chown(folder, SERVICE, -1)
+    cache.store(str(folder / "cache/shop/flags"), saved())
+    assert {each.stat().st_uid for each in folder.rglob("*")} == {SERVICE}
+
+
+@pytest.mark.root
+def test_root_leaves_a_services_cache_alone_in_a_shared_folder_of_roots(folder, caplog):
+    path = str(folder / "flags")
+    folder.chmod(0o777)
+    with acting_as(SERVICE):
+        cache.store(path, saved(5))
+    saver = Saver(path, "flags/")
+    saver.save_soon(saved().cluster, saved(6).token, {})
+    saver.close()
+    assert f"cannot save its keys in {path}: flags belongs to user {SERVICE}" in caplog.text
+    with acting_as(SERVICE):
+        assert cache.load(path, "flags/") == saved(5)
+
+
+@pytest.mark.root
 def test_root_does_not_give_away_another_file_that_is_linked_as_the_lock(folder):
     (folder / "precious").touch()
     os.link(folder / "precious", folder / "flags.dkv-lock")

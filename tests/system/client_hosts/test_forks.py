@@ -129,6 +129,22 @@ with client.mirror("flag") as flags:
 """)
 
 
+def test_in_an_outage_a_child_waits_for_only_one_of_its_mirrors(run):
+    run("""
+def work():
+    os.kill(int(node), signal.SIGKILL)
+    followers.FRESH_S, followers.RECENT_S = 0.1, 600
+    first.snapshot()
+    followers.FRESH_S = 600
+    signal.alarm(30)
+    expect(second["flag"], "old")
+
+with client.mirror("flag") as first, client.mirror("flag") as second:
+    fork(work)()
+    os._exit(0)
+""")
+
+
 def test_a_child_reads_a_mirror_whose_block_has_ended_without_waiting(run):
     run("""
 with client.mirror("flag") as flags:
