@@ -157,7 +157,7 @@ class Handling:
         exchange.meter.observe(exchange.method, response.status, duration_s)
         if response.status >= 500 or duration_s > self._slow_request_s:
             self._complain(exchange, response, now)
-        if exchange.method == "DELETE" and exchange.meter.template == KEYS_TARGET and response.status == 200:
+        if response.status == 200 and _deletes_prefix(exchange):
             self._note_deletion(exchange, response, now)
         return response
 
@@ -173,16 +173,14 @@ class Handling:
             return
         if deleted < LOGGED_DELETION_KEYS_MIN:
             return
-        fields = _client_fields(exchange)
+        fields = _client_fields(exchange) | _deletion_fields(exchange)
         if node := exchange.headers.get(FORWARDED_BY):
             fields["forwarded_by"] = node[:64]
         self._complaints.note(
             now,
             logging.INFO,
             "prefix deleted",
-            prefix=exchange.parameters.get("prefix"),
             deleted=deleted,
-            token=exchange.grant.name,
             request_id=exchange.request_id,
             **fields,
         )
@@ -206,6 +204,9 @@ class Handling:
         return response
 
     def _complain(self, exchange: Exchange, response: Response, now: float) -> None:
+        fields = _client_fields(exchange)
+        if _deletes_prefix(exchange):  # A deletion that has timed out may still take effect.
+            fields |= _deletion_fields(exchange)
         self._complaints.note(
             now,
             logging.WARNING,
@@ -215,8 +216,16 @@ class Handling:
             status=response.status,
             duration_s=round(now - exchange.started - exchange.waited_s, 4),
             request_id=exchange.request_id,
-            **_client_fields(exchange),
+            **fields,
         )
+
+
+def _deletes_prefix(exchange: Exchange) -> bool:
+    return exchange.method == "DELETE" and exchange.meter.template == KEYS_TARGET
+
+
+def _deletion_fields(exchange: Exchange) -> dict[str, Any]:
+    return {"prefix": exchange.parameters.get("prefix"), "token": exchange.grant.name}
 
 
 def _client_fields(exchange: Exchange) -> dict[str, Any]:

@@ -99,12 +99,6 @@ def _parse(raw: bytes) -> tuple[str, Content]:
     return command["key"], Content.of(command)
 
 
-def check_readable(client: Client, prefix: str) -> None:
-    """Read one key, so that an outage or an invalid token is reported at once, and not after a wait for the lock."""
-    with _saying_what_is_written():
-        next(client.keys(prefix, page_size=1), None)
-
-
 def find_difference(
     client: Client, prefix: str, wanted: Mapping[str, Content], *, allows_slow_link: bool
 ) -> Difference:
@@ -184,7 +178,7 @@ def _write_slowly(client: Client, call: calls.Call[Answers], first_key: str, che
     written.result()
 
 
-def add_expired(client: Client, prefix: str, difference: Difference) -> None:
+def add_expired(client: Client, prefix: str, difference: Difference, *, allows_slow_link: bool) -> None:
     """Add the keys that the written difference could not renew, because they had expired since the scan.
 
     A transaction of more than 128 commands has no replies that would tell which keys those are. So the keys are listed.
@@ -193,8 +187,8 @@ def add_expired(client: Client, prefix: str, difference: Difference) -> None:
     if not missing:
         return
     try:
-        for key in client.keys(prefix):
-            missing.pop(key, None)
+        for item in Exporter(client, allows_slow_link=allows_slow_link).scan(prefix):
+            missing.pop(item.key, None)
         for key, content in missing.items():
             with suppress(CasMismatch):  # Its owner has set it again, and needs to keep that revision.
                 client.set(key, content.value, ttl=content.ttl_s, cas=0)

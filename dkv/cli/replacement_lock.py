@@ -11,6 +11,7 @@ from contextlib import contextmanager, suppress
 from typing import Final
 
 from dkv.cli.commands import complain
+from dkv.cli.importer import BATCH_BYTES_MAX, SLOWEST_BYTES_PER_S
 from dkv.client.locking.lock_objects import Lock
 from dkv.client.requests.advice import WAIT_LONGER
 from dkv.client.sync import Client
@@ -23,19 +24,21 @@ SUFFIX: Final = ":replace"
 So a token that may write the prefix may take the lock, and ``dkv lock PREFIX`` around the command is another lock.
 """
 
-TTL_S: Final = 10.0
+TTL_S_MIN: Final = 10.0
+"""A run adds the time that its write may take on a slow link, because the renewals wait behind that write."""
 
 OUTAGE_S_MIN: Final = 30.0
 """A run waits for as long as others hold the lock. But it gives up if no node answers at the end of this time."""
 
 
 @contextmanager
-def taking_turns(client: Client, prefix: str, timeout_s: float | None) -> Iterator[Callable[[], None]]:
+def taking_turns(client: Client, prefix: str, size_bytes: int, timeout_s: float | None) -> Iterator[Callable[[], None]]:
     """Hold the lock of ``prefix`` during the block, or warn if the cluster refuses the lock.
 
-    Yields a function that raises ``LockLost`` if the lock has been lost. Call it before writing.
+    Yields a function that raises ``LockLost`` if the lock has been lost. Call it before writing about ``size_bytes``.
     """
-    lock = _acquire(client, prefix, max(timeout_s or 0.0, OUTAGE_S_MIN))
+    ttl_s = TTL_S_MIN + min(size_bytes, BATCH_BYTES_MAX) // SLOWEST_BYTES_PER_S
+    lock = _acquire(client, prefix, ttl_s, max(timeout_s or 0.0, OUTAGE_S_MIN))
     if lock is None:
         yield lambda: None
         return
@@ -59,11 +62,11 @@ def taking_turns(client: Client, prefix: str, timeout_s: float | None) -> Iterat
             lock.release()
 
 
-def _acquire(client: Client, prefix: str, wait_s: float) -> Lock | None:
+def _acquire(client: Client, prefix: str, ttl_s: float, wait_s: float) -> Lock | None:
     """Return the held lock, or None if the cluster refuses it."""
     name = prefix + SUFFIX
     try:
-        return _wait_for(client, name, wait_s)
+        return _wait_for(client, name, ttl_s, wait_s)
     except DkvError as error:
         if _is_refusal(error):
             complain(
@@ -78,10 +81,10 @@ def _acquire(client: Client, prefix: str, wait_s: float) -> Lock | None:
         raise
 
 
-def _wait_for(client: Client, name: str, wait_s: float) -> Lock:
+def _wait_for(client: Client, name: str, ttl_s: float, wait_s: float) -> Lock:
     """Wait for the lock. The first request does not wait, because a wait would retry a refusal for lack of space."""
     try:
-        return client.lock(name, ttl=TTL_S, timeout=0).acquire()
+        return client.lock(name, ttl=ttl_s, timeout=0).acquire()
     except Locked as error:
         complain(error.message.replace(WAIT_LONGER, "Waiting for it."))
     except DkvError as error:
@@ -89,7 +92,7 @@ def _wait_for(client: Client, name: str, wait_s: float) -> Lock:
             raise
     while True:
         with suppress(Locked):
-            return client.lock(name, ttl=TTL_S, timeout=wait_s).acquire()
+            return client.lock(name, ttl=ttl_s, timeout=wait_s).acquire()
 
 
 def _is_refusal(error: DkvError) -> bool:

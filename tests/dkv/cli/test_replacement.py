@@ -305,8 +305,21 @@ def test_a_real_run_writes_under_the_lock_and_names_keys_without_values(node):
     result = run(node, *REPLACE, stdin=line("app/a") + line("app/c", "secret", ttl=5) + line("app/d"))
     assert result.stdout == "ok, 1 added, 2 changed, 1 deleted, 0 unchanged\n"
     assert result.stderr == "dkv: changed app/a\ndkv: deleted app/b\\x1b\ndkv: renewed app/c\n"
-    assert [seen.method for seen in node.seen] == ["GET", "PUT", "GET", "GET", "POST", "GET", "DELETE"]
-    assert node.seen[1].path.startswith("/v1/locks/app%2F%3Areplace?")
+    assert [seen.method for seen in node.seen] == ["GET", "GET", "PUT", "GET", "GET", "POST", "GET", "GET", "DELETE"]
+    assert node.seen[2].path.startswith("/v1/locks/app%2F%3Areplace?")
+
+
+def test_a_run_without_a_difference_only_reads(node):
+    serve(node, scans=[page({"key": "app/a", "val": "same"})])
+    result = run(node, *REPLACE, stdin=line("app/a", "same"))
+    assert (result.exit_code, {seen.method for seen in node.seen}) == (0, {"GET"})
+
+
+@pytest.mark.parametrize(("size_bytes", "ttl_s"), [(10, 10), (1_000_000, 67)])
+def test_the_lock_outlasts_the_write_on_a_slow_link(node, size_bytes, ttl_s):
+    serve(node, scans=[page()])
+    run(node, *REPLACE, stdin=line("app/a", "v" * size_bytes))
+    assert f"ttl={ttl_s}." in [seen.path for seen in node.seen if seen.method == "PUT"][-1]
 
 
 @pytest.mark.parametrize(
@@ -320,7 +333,7 @@ def test_a_real_run_writes_under_the_lock_and_names_keys_without_values(node):
 )
 def test_a_key_that_expires_before_its_renewal_is_added_afterwards(node, answer, code):
     items = [{"key": key, "val": "v", "ttl": 0.1} for key in ("app/a", "app/b")]
-    serve(node, scans=[*3 * [page(*items)], page(items[1])], writes=[COMMITTED, answer])
+    serve(node, scans=[*4 * [page(*items)], page(items[1])], writes=[COMMITTED, answer])
     result = run(node, *REPLACE, stdin=line("app/a", ttl=60) + line("app/b", ttl=60))
     assert (result.exit_code, "The difference is written, but" in result.stderr) == (code, bool(code))
     transaction, addition = written(node)

@@ -35,3 +35,16 @@ def test_the_leader_and_a_forwarding_follower_log_who_has_deleted_100_keys(start
 
     eventually(lambda: deletions(follower), [("many/", 100, "alice", "127.0.0.1", None)])
     eventually(lambda: deletions(leader), [("many/", 100, "alice", "127.0.0.1", follower.name)])
+
+
+def test_a_deletion_that_has_timed_out_is_logged_with_its_prefix(start):
+    nodes = cluster(start, 2)
+    leader = leading(nodes)
+    (follower,) = [node for node in nodes if node is not leader]
+    follower.child.kill()
+    assert leader.ask("DELETE", "/v1/kv?prefix=many/").status >= 500
+
+    def failed():
+        return [json.loads(line).get("prefix") for line in leader.output().splitlines() if '"DELETE"' in line]
+
+    eventually(failed, ["many/"])
