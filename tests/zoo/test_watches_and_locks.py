@@ -96,7 +96,7 @@ def expired_lock_exits_silently():
     cluster = lock_cluster.Cluster()
     with mock.patch.object(client_locks, "now", side_effect=lambda: cluster.now):
         try:
-            with Lock(TERMS, cluster.run, None, cluster):
+            with Lock(TERMS, cluster.run, None, lambda: cluster):
                 cluster.expire()
         except LockLost:
             return True

@@ -98,7 +98,7 @@ _IN_BOTH_CLIENTS = (
         Following,
         "_loading_and_following",
         before(
-            "watching = yield from load.catching_up()",
+            "watching = yield from load.catching_up(",
             "deleted = (self.snapshot or {}).keys() - load.values.keys()",
             "if deleted and ACTS(*deleted): load.values = {**self.snapshot, **load.values}",
         ),
