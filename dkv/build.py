@@ -27,7 +27,7 @@ from setuptools import setup
 
 extensions = mypycify(
     ["--ignore-missing-imports", "--cache-dir=cache/{package}", *{files!r}],
-    group_name="{package}.hot",
+    group_name="{package}.native",
     target_dir="build/{package}",
     opt_level="2",
     debug_level="0",
@@ -36,7 +36,7 @@ extensions = mypycify(
 for each in extensions:
     each.extra_compile_args = [*each.extra_compile_args, *{flags!r}]
 library = extensions[0]
-assert library.name == "{package}.hot__mypyc", library.name
+assert library.name == "{package}.native__mypyc", library.name
 library.include_dirs.insert(0, {runtime_folder!r})
 if parallel_flags := {parallel_flags!r}:
     library.extra_compile_args += parallel_flags
@@ -45,7 +45,7 @@ setup(script_args=["--quiet", "build_ext", "--inplace", "--parallel={cores}"], p
 """
 """The ``setup.py`` script that compiles one package. Assertions are kept, because they protect the data. All modules of
 the package go into one shared library, so that they can call each other directly. Each module also gets a stub
-extension, which loads that library.
+extension, which loads that library. No module may have the library's name, or mypyc gives it a wrong ``__file__``.
 """
 
 FLAGS: Final = ["-fvisibility=hidden", "-fno-plt"] if sys.platform == "linux" else []
