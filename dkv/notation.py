@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import re
+from datetime import MAXYEAR, MINYEAR, datetime, timedelta
 from typing import Final
 
 UNIT_S: Final = {"us": 1e-6, "µs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
@@ -14,6 +15,9 @@ TIMES: Final = f"{TIMES_WITH_UNIT}, or as a number of seconds"
 
 Every error about an invalid duration shows this text or ``TIMES_WITH_UNIT``, after the words "written as".
 """
+
+MOMENTS: Final = "an age such as 10m, or a time such as 2027-01-05T03:12Z"
+"""The accepted ways to write a point in time, for error messages."""
 
 _PART: Final = re.compile(r"([0-9.]++)([a-zµ]++)")
 _PARTS: Final = re.compile(f"(?:{_PART.pattern})+")
@@ -48,6 +52,24 @@ def seconds_in(text: str, *, needs_unit: bool = False) -> float:
     except KeyError, ValueError:
         return math.nan
     return total_s
+
+
+def moment_in(text: str, now: datetime) -> datetime | None:
+    """Parse an age, which counts back from ``now``, or a time in ISO 8601, which may lack its zone. None if invalid."""
+    age_s = seconds_in(text, needs_unit=True)
+    try:
+        moment = datetime.fromisoformat(text.strip()) if math.isnan(age_s) else now - timedelta(seconds=age_s)
+    except ValueError, OverflowError:
+        return None
+    return moment if MINYEAR < moment.year < MAXYEAR else None  # Otherwise it might not exist in every zone.
+
+
+def duration_text(duration_s: float) -> str:
+    """Format a duration in the largest unit that needs no fraction, as in ``30d`` or ``90s``."""
+    for unit in ("d", "h", "m"):
+        if duration_s >= UNIT_S[unit] and duration_s % UNIT_S[unit] == 0:
+            return f"{duration_s // UNIT_S[unit]:.0f}{unit}"
+    return f"{duration_s:.12g}s"
 
 
 def counted(how_many: int, one: str, many: str = "") -> str:

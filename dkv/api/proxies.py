@@ -1,4 +1,4 @@
-"""Finds the client's address behind trusted proxies, for the log. Does no I/O.
+"""Finds the client's address behind trusted proxies, for the log and the history of kept keys. Does no I/O.
 
 Each proxy appends its peer's address to ``X-Forwarded-For``, after whatever the client has written there. So the header
 is read backwards from its end, up to the first address that is not a trusted proxy.
@@ -55,6 +55,17 @@ class TrustedProxies:
             if not self._is_proxy(address):
                 break
         return client
+
+    def client_of_node(self, peer: str, header: str) -> str:
+        """Describe the client of a request that claims to be forwarded by a node, which has put it into ``header``.
+
+        If ``peer`` is not known as a node's address, the claim may be false, and both addresses are given.
+        """
+        client = _address(header)
+        sender = _address(peer)
+        if client is None:
+            return peer
+        return str(client) if sender is not None and self._is_node(sender) else f"{client} via {peer}"
 
     def _is_proxy(self, address: IPv4Address | IPv6Address) -> bool:
         return any(address in network for network in self._networks)

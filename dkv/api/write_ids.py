@@ -1,4 +1,7 @@
-"""Prepares the idempotency ids of a write's commands for the Raft log (``dkv.kv.idempotency``)."""
+"""Prepares a write's commands for the Raft log: their idempotency ids, and the notes that travel with those.
+
+See ``dkv.kv.idempotency`` and ``dkv.kv.versions``.
+"""
 
 from __future__ import annotations
 
@@ -46,7 +49,10 @@ def _marked(command: Command, name: str, mark: int) -> Command:
 class WriteIds:
     """Adds idempotency ids to one node's writes. ``is_forwardable`` returns whether a request may be forwarded."""
 
-    def __init__(self, store: Store, guard: Guard, is_forwardable: Callable[[Exchange], bool]) -> None:
+    def __init__(
+        self, store: Store, guard: Guard, is_forwardable: Callable[[Exchange], bool], wall_us: Callable[[], int]
+    ) -> None:
+        self._wall_us = wall_us
         self._store = store
         self._guard = guard
         self._is_forwardable = is_forwardable
@@ -63,7 +69,8 @@ class WriteIds:
 
         The first is the name of the request's access token, which keeps the ids of different tokens apart. All root
         tokens share one name. The second is the *mark*, a cluster timestamp. It comes from the request's
-        ``X-DKV-Mark``, or from the ``Stamp`` that a forwarding node has added.
+        ``X-DKV-Mark``, or from the ``Stamp`` that a forwarding node has added. A command that may change a kept key
+        also gets a ``Note``.
 
         Every write passes through this method, so it also records that the request has been submitted, and stops
         the write of an unconfirmed root token. That comes last, because the write needs its stamp if it is forwarded.
@@ -71,6 +78,10 @@ class WriteIds:
         """
         exchange.attempt.is_submitted = True
         prepared = self._with_ids(exchange, commands)
+        retentions = self._store.keys.retentions()
+        if retentions.prefixes and retentions.may_concern(commands):
+            exchange.attempt.may_be_recorded = True
+            prepared = retentions.noted(prepared, exchange.author(), self._wall_us())
         if exchange.grant is UNCONFIRMED_ROOT:
             self._guard.check_unconfirmed_write(commands)
         return prepared

@@ -19,7 +19,7 @@ import msgspec
 from msgspec.structs import replace
 
 from dkv.kv import blocks, id_runs
-from dkv.kv.commands import FINGERPRINT_BYTES, SYSTEM_PREFIX, Batch, Id, Row, encode_batch
+from dkv.kv.commands import FINGERPRINT_BYTES, FIRST_USER_KEY, VERSION_PREFIX, Batch, Id, Row, encode_batch
 from dkv.kv.digest import DIGEST_BYTES, digest_hex, hash_part, number
 from dkv.kv.idempotency import IDS_MAX, encode_group, has_transient_ids, hash_horizon, weight_of
 from dkv.kv.rows import Rows
@@ -201,7 +201,8 @@ class Merge:
         if replica.ownership.phase is Phase.DONE and taken == replica.ownership.owned:
             return replica.machine.count
         frozen = map(blocks.decode, replica.machine.freeze())
-        return sum(len(self._taken(replica, each.records)) for each in frozen if isinstance(each, blocks.RowsBlock))
+        tables = (self._taken(replica, each.records) for each in frozen if isinstance(each, blocks.RowsBlock))
+        return sum(key >= FIRST_USER_KEY for table in tables for key in table)
 
     def blocks(self, index: int, system: Mapping[str, Row]) -> Iterator[bytes]:
         """Yield the checkpoint blocks of the merged state at ``index``, with the system rows ``system``.
@@ -251,7 +252,7 @@ class Merge:
         taken = {}
         expiring = {}
         for key, record in records.items():
-            for source in () if key.startswith(SYSTEM_PREFIX) else self._sources[slot_of(key)]:
+            for source in () if key < VERSION_PREFIX else self._sources[slot_of(key)]:
                 if (row := source.machine.get(key)) is None:
                     continue
                 if source is replica and row.expires_ms:

@@ -65,6 +65,7 @@ def _client_commands() -> dict[str, click.Command]:
     from dkv.cli.bulk import bulk_commands
     from dkv.cli.certs import certs_commands
     from dkv.cli.cluster import cluster_commands
+    from dkv.cli.history import history_commands
     from dkv.cli.lock import lock_command, unlock_command
     from dkv.cli.restore import offline_commands
     from dkv.cli.tokens import token_commands
@@ -72,7 +73,7 @@ def _client_commands() -> dict[str, click.Command]:
     from dkv.cli.watch import watch_command
 
     others = [txn_command, watch_command, lock_command, unlock_command]
-    others += [*backup_commands(), *token_commands(), *certs_commands()]
+    others += [*history_commands(), *backup_commands(), *token_commands(), *certs_commands()]
     found = [*cluster_commands(), *bulk_commands(), *others, *offline_commands()]
     return _key_commands() | {command.name or "": command for command in found}
 
@@ -82,7 +83,7 @@ TASKS = {
     "Work with many keys": "ls scan count export import",
     "Coordinate programs": "watch wait lock unlock",
     "Run a cluster": "serve status nodes leader transfer leave remove shards",
-    "Back up and recover": "backup restore recover",
+    "Back up and recover": "history backup restore recover",
     "Control access": "token certs",
 }
 

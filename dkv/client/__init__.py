@@ -73,6 +73,7 @@ from dkv.errors import (
     WaitTimeout,
     WrongCluster,
 )
+from dkv.protocol.changes import Change, ChangedValue, HistoryRule
 
 if TYPE_CHECKING:
     from dkv.client.aio import AsyncClient
@@ -89,6 +90,8 @@ __all__ = [
     "BadRequest",
     "Busy",
     "CasMismatch",
+    "Change",
+    "ChangedValue",
     "Client",
     "ClientClosed",
     "ClusterReplaced",
@@ -103,6 +106,7 @@ __all__ = [
     "Get",
     "History",
     "HistoryElsewhere",
+    "HistoryRule",
     "Holder",
     "IdReused",
     "Incr",

@@ -392,7 +392,7 @@ class Membership:
 
     # ---- upgrades
 
-    def lagging(self, level: int = features.LATEST) -> Mapping[str, str]:
+    def lagging(self, level: int = features.USUAL) -> Mapping[str, str]:
         """Return the members that keep the cluster from enabling the features of ``level``, each with the reason.
 
         The keys are member names, and a reason is for example that the member runs an older version. The result is
@@ -415,8 +415,7 @@ class Membership:
             return
         async with self._one_change(deadline):  # Otherwise a node of an older version might be admitted meanwhile.
             if (level := self._next_level()) is not None:
-                await self._store.write([Command(Op.SET, features.KEY, str(level))], deadline=deadline)
-                log.info("raising the cluster to feature level %s", level)
+                await self._write_level(level, deadline)
 
     def _next_level(self) -> int | None:
         higher = [level for level in features.AUTOMATIC if level > self._replica.machine.feature_level]
@@ -428,13 +427,35 @@ class Membership:
         Raises ``UpgradePending`` if a member's version cannot shard.
         """
         async with self._one_change(deadline):
-            if behind := self.lagging(features.SHARDED):
-                reasons = "; ".join(f"{name}: {why}" for name, why in behind.items())
-                raise UpgradePending(f"Sharding needs version 0.5 at every member ({reasons}). Nothing was changed.")
+            self._require_support(features.SHARDED, "Sharding")
             if self._replica.machine.feature_level <= features.SHARDED:
                 await self._store.write([Command(Op.SET, features.KEY, str(features.SHARDED))], deadline=deadline)
             await self._store.write(commands, deadline=deadline)
             log.info("the cluster is sharded from now on")
+
+    async def raise_level(self, level: int, feature: str, deadline: float) -> bool:
+        """Raise the cluster's feature level to the one that ``feature`` needs. Return False if it was that high before.
+
+        Raises ``UpgradePending`` if a member may lack the feature.
+        """
+        if self._replica.machine.feature_level >= level:
+            return False
+        async with self._one_change(deadline):
+            if self._replica.machine.feature_level >= level:
+                return False
+            self._require_support(level, feature)
+            await self._write_level(level, deadline)
+        return True
+
+    def _require_support(self, level: int, feature: str) -> None:
+        if behind := self.lagging(level):
+            reasons = "; ".join(f"{name}: {why}" for name, why in behind.items())
+            version = features.first_version(level)
+            raise UpgradePending(f"{feature} needs version {version} at every member ({reasons}). Nothing was changed.")
+
+    async def _write_level(self, level: int, deadline: float) -> None:
+        await self._store.write([Command(Op.SET, features.KEY, str(level))], deadline=deadline)
+        log.info("raising the cluster to feature level %s", level)
 
     # ---- leaving
 

@@ -27,7 +27,7 @@ It is counted in calls of ``FileFormat.follow``.
 
 
 def lagging(
-    me: NodeId, members: Iterable[NodeId], sightings: Iterable[Sighting], level: int = features.LATEST
+    me: NodeId, members: Iterable[NodeId], sightings: Iterable[Sighting], level: int = features.USUAL
 ) -> Mapping[str, str]:
     """Return the members that keep the cluster from enabling the features of ``level``, each with the reason.
 

@@ -178,7 +178,10 @@ class ClockFaults:
 
     def wall_ms(self) -> int:
         """Milliseconds since the epoch, as this node sees them."""
-        return int(self.wall.now() * 1000)
+        return self.wall_us() // 1000
+
+    def wall_us(self) -> int:
+        return int(self.wall.now() * 1_000_000)
 
     def _changed(self) -> None:
         for callback in self.on_change:

@@ -46,6 +46,8 @@ Only its length matters: encoding the pair takes this many more MessagePack head
 _MARK_BYTES: Final = 14
 """The extra encoded bytes of a ``MarkedId`` (an id with a timestamp): a map with two keys, and a 9-byte integer."""
 
+_encode: Final = msgspec.msgpack.Encoder().encode
+
 _OWN_PAYLOAD: Final = ("",)
 """A placeholder "list of written keys" for a prefix deletion, which forces the deletion into a new Raft entry.
 
@@ -69,6 +71,8 @@ def size_bytes(command: Command) -> int:
     overhead_bytes: int = COMMAND_OVERHEAD_BYTES
     if not isinstance(id, str):
         if isinstance(id, MarkedId):
+            if id.note is not None:
+                overhead_bytes = overhead_bytes + len(_encode({"n": id.note}))
             id = id.id
             overhead_bytes = overhead_bytes + _MARK_BYTES
         if not isinstance(id, str):

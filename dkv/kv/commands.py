@@ -48,6 +48,13 @@ ANY_REVISION: Final = -1
 SYSTEM_PREFIX: Final = "\x00"
 """The prefix of dkv's own keys, such as the directory of members. Users cannot name such keys."""
 
+VERSION_PREFIX: Final = "\x00~"
+FIRST_USER_KEY: Final = "\x01"
+"""The bounds of the names of the hidden rows that hold the history of kept keys (``versions``).
+
+System rows sort before ``VERSION_PREFIX``, and users' keys from ``FIRST_USER_KEY`` on.
+"""
+
 
 if TYPE_CHECKING:
     Value = str | bytes
@@ -66,16 +73,38 @@ From feature level 5 on, it may instead be the pair (name of the client's access
 NO_MARK: Final = -1
 
 
-class MarkedId(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True, rename={"id": "i", "mark": "m"}):
+class Note(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
+    """Tells the state machine to record a command's changes (``versions``). It exists from feature level 8 on.
+
+    ``time_us`` is the wall time of the node that received the write. ``kept`` maps prefixes to their retentions in ms.
+    """
+
+    author: str
+    time_us: int
+    kept: dict[str, int]
+
+
+class MarkedId(
+    msgspec.Struct,
+    frozen=True,
+    gc=False,
+    forbid_unknown_fields=True,
+    omit_defaults=True,
+    rename={"id": "i", "mark": "m", "note": "n"},
+):
     """An idempotency id with a *mark*, which is the time at which the client's call began (see ``idempotency``).
 
     This type is used from feature level 6 on. It has a second purpose: a Raft group may not know the cluster's feature
     level, and receiving a ``MarkedId`` tells the group that it may store ids in packed form (``id_runs``). For that
     reason, the ids of a client's batch use this type even if the client sent no mark. Their mark is then ``NO_MARK``.
+
+    It also carries a command's ``note``, which differs between attempts, and so must stay out of the command's
+    fingerprint. If such a command has no idempotency id, ``id`` is "".
     """
 
     id: Id
     mark: int
+    note: Note | None = None
 
 
 def unmarked(id: Id | MarkedId) -> Id:
@@ -138,6 +167,17 @@ class Command(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unk
     id: Id | MarkedId = ""
 
 
+def note_of(command: Command) -> Note | None:
+    return command.id.note if isinstance(command.id, MarkedId) else None
+
+
+def with_note(command: Command, note: Note | None) -> Command:
+    """Return the command with this note, or without its note if ``note`` is None."""
+    op, key, value, cas, ttl_ms, id = msgspec.structs.astuple(command)
+    marked = MarkedId(id.id, id.mark, note) if isinstance(id, MarkedId) else MarkedId(id, NO_MARK, note)
+    return Command(op, key, value, cas, ttl_ms, marked if marked.id or note is not None else "")
+
+
 class Batch(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
     """The payload of one Raft entry: a timestamp and a list of commands.
 
@@ -178,6 +218,11 @@ class Code(IntEnum):
     """
     NOT_AN_INTEGER = 10
     OUT_OF_RANGE = 11
+    TOO_LARGE = 12
+    """A prefix deletion was refused, because it covers more kept keys than one log entry can record (``versions``).
+
+    This result is not stored in the idempotency table.
+    """
 
 
 class Result(msgspec.Struct, frozen=True, array_like=True, gc=False):

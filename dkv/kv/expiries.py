@@ -37,9 +37,10 @@ class Expiries:
     the key's hash modulo ``DIVISIONS``.
     """
 
-    __slots__ = ("_draining", "_draining_slot", "_heap", "_slots")
+    __slots__ = ("_draining", "_draining_slot", "_heap", "_slots", "count")
 
     def __init__(self) -> None:
+        self.count = 0
         self._slots: dict[int, dict[str, None]] = {}
         self._heap: list[int] = []
         """A heap of the numbers of the expiry time slots.
@@ -55,6 +56,8 @@ class Expiries:
         """
 
     def add(self, key: str, expires_ms: int) -> None:
+        """Add a key, which must not be in the set."""
+        self.count += 1
         slot = _slot(key, expires_ms)
         keys = self._slots.get(slot)
         if keys is not None:
@@ -125,6 +128,7 @@ class Expiries:
     def _remove(self, key: str, slot: int) -> None:
         keys = self._slots[slot]
         del keys[key]
+        self.count -= 1
         if not keys:
             del self._slots[slot]
 

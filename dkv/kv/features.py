@@ -21,6 +21,7 @@ has read the row before it.
 - Level 7: a get may have an idempotency id, so that a repeated batch does not read again; asking again for a lock
   never shortens it (``locks``); increments, and sets that keep the time to live. Groups count keys and list folders for
   each other. A node gives the writes that it forwards transient ids (``idempotency``).
+- Level 8: the history of kept keys (``versions``). This level is set only when a prefix is first kept.
 
 Only the home group (group 1) stores the level. A request for another group is checked against home's level, by the node
 that takes it from the client.
@@ -54,13 +55,17 @@ REMEMBERED_READS: Final = 7
 LASTING_GRANTS: Final = 7
 COUNTS_AND_FOLDERS: Final = 7
 TRANSIENT_IDS: Final = 7
+KEPT_HISTORY: Final = 8
 LATEST: Final = FEATURE_LEVEL
 """The highest feature level that this version of dkv supports. It also supports all lower levels."""
 
-AUTOMATIC: Final = (LATEST, MARKED_CALLS, SCOPED_IDS, JOURNAL, TRANSACTIONS)
+USUAL: Final = TRANSIENT_IDS
+"""The highest level to which a cluster upgrades by itself. It allows every kind of command in ``PROPERTIES``."""
+
+AUTOMATIC: Final = (USUAL, MARKED_CALLS, SCOPED_IDS, JOURNAL, TRANSACTIONS)
 """The levels to which a cluster upgrades by itself, highest first."""
 
-_SPOKEN_SINCE: Final = (((0, 9), 7), ((0, 8), 6), ((0, 7), 5), ((0, 6), 4), ((0, 5), 3), ((0, 3), 2))
+_SPOKEN_SINCE: Final = (((0, 19), 8), ((0, 9), 7), ((0, 8), 6), ((0, 7), 5), ((0, 6), 4), ((0, 5), 3), ((0, 3), 2))
 """Pairs of a dkv version and the feature level that it introduced, newest first.
 
 Nodes announce their version in gossip and when they join, so this table gives the level that each node supports.
@@ -81,6 +86,12 @@ def spoken_by(version: str) -> int:
             if numbers >= since:
                 return level
     return FIRST
+
+
+def first_version(level: int) -> str:
+    """Return the dkv version that introduced a feature level."""
+    major, minor = next(since for since, spoken in _SPOKEN_SINCE if spoken == level)
+    return f"{major}.{minor}"
 
 
 def level_in(system: Mapping[str, Row]) -> int:
@@ -116,8 +127,7 @@ def require(commands: Sequence[Command], level: int) -> None:
 def require_level(needed: int, level: int) -> None:
     """Raise ``UpgradePending`` if the cluster's ``level`` is below the ``needed`` one."""
     if needed > level:
-        major, minor = next(since for since, spoken in _SPOKEN_SINCE if spoken == needed)
         raise UpgradePending(
-            f"This request needs dkv {major}.{minor} at every member, and some member runs an older version. Nothing "
-            "was changed; GET /status lists those members."
+            f"This request needs dkv {first_version(needed)} at every member, and some member runs an older version. "
+            "Nothing was changed; GET /status lists those members."
         )

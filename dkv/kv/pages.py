@@ -17,7 +17,7 @@ from typing import Final
 
 import msgspec
 
-from dkv.kv.commands import Dates, Row
+from dkv.kv.commands import FIRST_USER_KEY, VERSION_PREFIX, Dates, Row
 from dkv.kv.digest import DIGEST_BYTES
 from dkv.kv.key_order import end_of
 from dkv.kv.read_views import ReadView
@@ -139,7 +139,8 @@ def count_keys(
     keys have just expired, each key has to be examined, one page per call. The later calls then need a ``view`` of the
     state that the first call saw.
     """
-    count = None if visible or view is not None else rows.count_between(_first(prefix, after), end_of(prefix), clock_ms)
+    first = max(_first(prefix, after), FIRST_USER_KEY)
+    count = None if visible or view is not None else rows.count_between(first, end_of(prefix), clock_ms)
     if count is not None:
         return count, None
     page = read_page(Query(prefix, after, PAGE_NAMES_MAX, True), rows, clock_ms, view, visible)
@@ -175,6 +176,7 @@ def _names(query: Query, after: str, rows: Rows, view: ReadView | None) -> Itera
     first = end_of(after) if after == _folder_of(after, query) else _first(query.prefix, after)
     if first is None:
         return iter(())
+    first = max(first, VERSION_PREFIX if query.of_versions else FIRST_USER_KEY)
     end = end_of(query.prefix)
     size = SLICE_NAMES_MIN if query.delimiter else min(SLICE_NAMES, max(SLICE_NAMES_MIN, query.limit + 1))
     names = chain.from_iterable(rows.order.slices(first, end, size))

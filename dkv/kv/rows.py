@@ -26,7 +26,7 @@ from typing import Final
 import msgspec
 
 from dkv.kv import deletions
-from dkv.kv.commands import Dates, Row, Value, utf8_bytes
+from dkv.kv.commands import FIRST_USER_KEY, VERSION_PREFIX, Dates, Row, Value, utf8_bytes
 from dkv.kv.deferred_free import DeferredFree
 from dkv.kv.deletions import EXPIRED_KEYS_MAX, Deletion
 from dkv.kv.digest import DIGEST_BYTES, hash_row_bytes, number, sum_of
@@ -141,7 +141,9 @@ class Rows:
     """All rows of one state, with their sorted index (``order``), expiries and history.
 
     ``digest`` is the sum of the rows' hashes, ``size_bytes`` the sum of their encoded sizes, and ``count`` the number
-    of users' rows.
+    of rows other than system rows. ``versions`` and ``versions_bytes`` are the parts of these that hold the history of
+    kept keys. Those rows are in the tables and the sorted index like users' keys, but are not in ``history`` or in read
+    views.
     """
 
     __slots__ = (
@@ -161,6 +163,8 @@ class Rows:
         "keeps_created",
         "order",
         "size_bytes",
+        "versions",
+        "versions_bytes",
         "views",
     )
 
@@ -196,6 +200,8 @@ class Rows:
         ``_added_hashes`` likewise holds the hashes of new rows that have not been added yet.
         """
         self.size_bytes = 0
+        self.versions = 0
+        self.versions_bytes = 0
         self.keeps_created = False
         """Whether rows record when their key was created, which they do from feature level 2 on."""
 
@@ -216,7 +222,7 @@ class Rows:
         self.order.settle(self.with_rows)
 
     def get(self, key: str) -> Row | None:
-        record = self._find(key) if self._overlay or key < "\x01" else self._tables[hash(key) % TABLES].get(key)
+        record = self._find(key) if self._overlay or key < VERSION_PREFIX else self._tables[hash(key) % TABLES].get(key)
         return None if record is None else _decode(record[DIGEST_BYTES:])
 
     def with_rows(self, keys: list[str]) -> list[str]:
@@ -248,14 +254,13 @@ class Rows:
     def _find(self, key: str) -> Record | None:
         if key in self._overlay:
             return self._overlay[key]
-        # System keys begin with NUL, so they alone (and "", which is no key) sort before "\x01".
-        return (self._system if key < "\x01" else self._tables[hash(key) % TABLES]).get(key)
+        return (self._system if key < VERSION_PREFIX else self._tables[hash(key) % TABLES]).get(key)
 
     def put(self, key: str, value: Value, revision: int, expires_ms: int, clock_ms: int) -> bool:
         """Set a key, and return whether that replaces a row that had not expired at ``clock_ms``."""
         # The fast path, for a user's key without a time to live. That is nearly every set. ``_put_general`` handles
         # all other cases, and would handle this one too, but in a batch it would cost a third more.
-        if expires_ms or self._shared or self._overlay or self.views or key < "\x01":
+        if expires_ms or self._shared or self._overlay or self.views or key < FIRST_USER_KEY:
             return self._put_general(key, value, revision, expires_ms, clock_ms)
         table = self._tables[hash(key) % TABLES]
         old = table.get(key)
@@ -295,7 +300,7 @@ class Rows:
         if old is None:
             self._digest += number(hashed)
             self.size_bytes += len(data) + utf8_bytes(key)
-            if key >= "\x01":
+            if key >= FIRST_USER_KEY:
                 self.count += 1
                 self.order.fresh.append(key)
         else:
@@ -308,7 +313,7 @@ class Rows:
 
     def _notify_views(self, key: str, record: Record | None) -> None:
         """Pass the old encoded row of ``key`` to each open read view, so that the view can keep showing that row."""
-        if key < "\x01":
+        if key < FIRST_USER_KEY:
             return
         for view in self.views:
             view.note(key, record)
@@ -321,7 +326,7 @@ class Rows:
         A system key goes into the system table. A user's key normally goes into its main table. While a snapshot is
         reading the main tables, it goes into the write buffer (``_overlay``) instead.
         """
-        if key < "\x01":
+        if key < VERSION_PREFIX:
             self._system[key] = record
             self._system_rows = None
         elif self._shared:
@@ -358,6 +363,8 @@ class Rows:
             self._notify_views(key, old)
         self._digest += number(record[:DIGEST_BYTES]) - number(old[:DIGEST_BYTES])
         self.size_bytes += len(record) - len(old)
+        if key < FIRST_USER_KEY:
+            self.versions_bytes += len(record) - len(old)
         self.expiries.add(key, expires_ms)
 
     def remove(self, key: str) -> None:
@@ -396,18 +403,18 @@ class Rows:
         """Remove ``key`` from the sorted key index. Call this after the key's row, ``record``, has been removed.
 
         If a prefix deletion covers the row, the key is removed from that deletion's own index instead. Returns whether
-        the key was visible to readers, that is, neither a system key nor covered by a prefix deletion.
+        the key was visible to readers, that is, a user's key that no prefix deletion covers.
         """
-        if key < "\x01":
+        if key < VERSION_PREFIX:
             return False
         deletion = self._hidden_by(key, record) if self.deletions else None
         (self.order if deletion is None else deletion.order).lost.append(key)
-        return deletion is None
+        return deletion is None and key >= FIRST_USER_KEY
 
-    # Rows that move between Raft groups. These changes are not added to the history, so watchers do not see them.
+    # Rows that move between Raft groups, and versions. Watchers do not see these changes.
 
     def adopt(self, key: str, row: Row) -> None:
-        """Store a user's row that was moved here from another Raft group, keeping its original revisions."""
+        """Store a row with the revisions that it has, such as one that was moved here from another Raft group."""
         if self._find(key) is None:
             self.order.fresh.append(key)
             self._notify_views(key, None)
@@ -415,12 +422,19 @@ class Rows:
             self._delete_with_expiry(key)
         data = _encoded(row.value, row.revision, row.expires_ms, row.created)
         hashed = hash_row(key, data)
-        self._store(key, hashed + data)
+        record = hashed + data
+        self._store(key, record)
+        self._count_if_version(key, record, 1)
         self._digest += number(hashed)
         self.size_bytes += len(data) + utf8_bytes(key)
         self.count += 1
         if row.expires_ms:
             self.expiries.add(key, row.expires_ms)
+
+    def _count_if_version(self, key: str, record: Record, sign: int) -> None:
+        if key < FIRST_USER_KEY and key >= VERSION_PREFIX:
+            self.versions += sign
+            self.versions_bytes += sign * (len(record) - DIGEST_BYTES + len(key))
 
     def disown(self, key: str) -> None:
         """Remove the key's row, if it has one, without recording a change in the history."""
@@ -448,7 +462,7 @@ class Rows:
         expired = sum(self._is_expired(key, clock_ms) for key in due)
         deletion = Deletion(prefix, index, self.order.cut(prefix, end_of(prefix), self.with_rows))
         count = len(deletion.order)
-        if count:
+        if count and prefix >= FIRST_USER_KEY:
             self.history.clear(prefix)
         if count > count_max:
             self.deletions.append(deletion)
@@ -506,7 +520,7 @@ class Rows:
     def _delete(self, key: str) -> Record:
         record = self._find(key)
         assert record is not None, f"{key!r} is to be removed, or the calendar of expiries names it, and has no row"
-        if key < "\x01":
+        if key < VERSION_PREFIX:
             del self._system[key]
             self._system_rows = None
         elif self._shared:
@@ -518,8 +532,9 @@ class Rows:
             self._notify_views(key, record)
         self._digest -= number(record[:DIGEST_BYTES])
         self.size_bytes -= len(record) - DIGEST_BYTES + utf8_bytes(key)
-        if key >= "\x01":
+        if key >= VERSION_PREFIX:
             self.count -= 1
+            self._count_if_version(key, record, -1)
         return record
 
     def restore(self, records: Table) -> None:
@@ -535,7 +550,7 @@ class Rows:
         fresh = self.order.fresh
         before = len(fresh)
         for key, record in records.items():
-            if key >= "\x01":
+            if key >= VERSION_PREFIX:
                 tables[hash(key) % TABLES][key] = record
                 fresh.append(key)
             else:
@@ -543,6 +558,7 @@ class Rows:
                 self._system_rows = None
             if (expires_ms := _expires_ms(record)) != 0:
                 self.expiries.add(key, expires_ms)
+                self._count_if_version(key, record, 1)
         self.count += len(fresh) - before
         if self.deletions:
             self._assign_hidden_keys(records, before)
@@ -633,7 +649,7 @@ class Rows:
         self._tables = [{} for _ in range(TABLES)]
         self._system = {}
         self._overlay = {}
-        self.count = 0
+        self.count = self.versions = self.versions_bytes = 0
         self._system_rows = None
         for view in self.views:
             view.is_lost = True

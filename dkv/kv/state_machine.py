@@ -24,6 +24,7 @@ from dkv.kv.blocks import BadBlocks
 from dkv.kv.commands import (
     ANY_REVISION,
     FINGERPRINT_BYTES,
+    FIRST_USER_KEY,
     NO_MARK,
     UNREADABLE,
     VALUE_BYTES_MAX,
@@ -34,18 +35,20 @@ from dkv.kv.commands import (
     Command,
     Id,
     MarkedId,
+    Note,
     Op,
     Result,
     Row,
     Value,
     decode_batch,
     unmarked,
+    with_note,
 )
 from dkv.kv.deletions import CLEARED_ROWS_MAX, DELETIONS_MAX, Deletion
 from dkv.kv.digest import DIGEST_BYTES, digest_hex, hash_part, number
 from dkv.kv.history import History
 from dkv.kv.idempotency import IdempotencyTable, fingerprint, fingerprint_of, hash_horizon
-from dkv.kv.key_order import KeyOrder
+from dkv.kv.key_order import KeyOrder, end_of
 from dkv.kv.locks import Locks
 from dkv.kv.pages import count_keys, read_page, read_stored_page
 from dkv.kv.properties import ON_LOCKS
@@ -56,6 +59,7 @@ from dkv.kv.sharded.key_sets import anchor_slot
 from dkv.kv.sharded.state import REFUSED, Shard
 from dkv.kv.stored_page import StoredPage
 from dkv.kv.structs import Answer, Page, Query
+from dkv.kv.versions import names, recording
 from dkv.slots import SLOTS, slot_of
 
 SWEEP_ROWS_MAX = 1000
@@ -260,6 +264,8 @@ class KeyValue:
         op, key, value, cas, ttl_ms, sent_id = _fields(command)
         mark: int = NO_MARK
         if isinstance(sent_id, MarkedId):
+            if sent_id.note is not None:
+                return self._execute_noted(with_note(command, None), sent_id.note)
             mark = sent_id.mark
             sent_id = sent_id.id
             self._answered.note_mark(mark)
@@ -284,6 +290,24 @@ class KeyValue:
         if answer.fingerprint[:FINGERPRINT_BYTES] != what[:FINGERPRINT_BYTES]:
             return Result(_ID_REUSED, 0, False)
         return transactions.repeated(answer.result, command, self.get)
+
+    def _execute_noted(self, command: Command, note: Note) -> Result:
+        """Execute a command, and store a version of each kept key that it changes."""
+        rows = self._rows
+        get = self.get
+        if (refusal := recording.refusal(command, note, rows, get)) is not None:
+            return self.execute(command) if command.id and self.has_answered(command) else refusal
+        before = {key: get(key) for key in recording.keys_at_risk(command, note, rows)}
+        result = self.execute(command)
+        recorder = recording.Recorder(note, rows, get, self.revision, self.clock_ms, self.shard is not None)
+        for key, old in before.items():
+            new = get(key)
+            if recording.is_change(old, new):
+                recorder.record(key, old, new)
+        if self.shard is not None and self.shard.migration.moving:
+            # A move learns of changed keys from the watches' history, which omits versions.
+            self.shard.migration.note(recorder.changed)
+        return result
 
     def _change(self, command: Command) -> Result:
         if command.op is _SET:
@@ -477,7 +501,29 @@ class KeyValue:
     @property
     def count(self) -> int:
         """The number of users' keys, including expired keys that are not swept yet."""
-        return self._rows.count - sum([len(deletion.order) for deletion in self._rows.deletions])
+        rows = self._rows
+        deleted = sum([len(deletion.order) for deletion in rows.deletions if deletion.prefix >= FIRST_USER_KEY])
+        return rows.count - rows.versions - deleted
+
+    @property
+    def versions_count(self) -> int:
+        """The number of stored versions of kept keys, including expired and purged ones that are not removed yet."""
+        return self._rows.versions
+
+    @property
+    def versions_bytes(self) -> int:
+        """The part of ``size_bytes`` that the versions take."""
+        return self._rows.versions_bytes
+
+    def count_versions(self, prefix: str) -> int:
+        """The number of versions of the keys with this prefix, including expired ones that are not swept yet."""
+        first = names.under(prefix)
+        return self._rows.order.count(first, end_of(first), self._rows.with_rows)
+
+    @property
+    def only_versions_expire(self) -> bool:
+        """Whether no key and no lock has a time to live."""
+        return self._rows.expiries.count == self._rows.versions and not self.locks.count
 
     @property
     def ids_count(self) -> int:

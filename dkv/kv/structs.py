@@ -26,6 +26,8 @@ class Query(msgspec.Struct, frozen=True, gc=False):
 
     With a ``delimiter``, keys are grouped into *folders*. For example, with the prefix ``a/`` and the delimiter ``/``,
     the keys ``a/b/1`` and ``a/b/2`` are returned as the single item ``a/b/``. The row of a folder has revision 0.
+
+    With ``of_versions``, the page has the hidden rows of ``versions``, which no other query sees.
     """
 
     prefix: str
@@ -33,6 +35,7 @@ class Query(msgspec.Struct, frozen=True, gc=False):
     limit: int
     keys_only: bool
     delimiter: str = ""
+    of_versions: bool = False
 
 
 class Page(msgspec.Struct, frozen=True):

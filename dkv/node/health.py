@@ -19,6 +19,7 @@ from dkv.raft.storage.space import REFUSALS, Room
 from dkv.runtime.memory import format_size
 from dkv.runtime.metrics import GroupFigures
 from dkv.slots import HOME, SLOTS
+from dkv.store.versions_quota import VersionsQuota
 
 SLOW_COMMIT_S: Final = 1.0
 """The duration of a disk commit from which the health problem ``disk_slow`` is reported.
@@ -56,6 +57,8 @@ CODES: Final = (
     "link_down",
     "memory_full",
     "memory_nearly_full",
+    "history_full",
+    "history_nearly_full",
     "certificate_expired",
     "certificate_expiring",
     "certificate_unusable",
@@ -149,6 +152,7 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
     files_max: int = 0
     loses_log_lines: bool = False
     memory: Memory | None = None
+    versions: VersionsQuota | None = None
     certificate: Certificate | None = None
     limited_tokens: Sequence[str] = ()
     """The names of the access tokens without admin rights that are in the node's token file."""
@@ -224,6 +228,8 @@ def _troubles(node: Condition) -> Iterator[Trouble]:
         yield Trouble("link_down", f"{node.name} {text}")
     if node.memory is not None:
         yield from _memory_troubles(node.name, node.memory)
+    if node.versions is not None:
+        yield from _history_troubles(node.name, node.versions)
     if node.certificate is not None:
         yield from _certificate_troubles(node.name, node.certificate)
     if node.limited_tokens:
@@ -286,6 +292,14 @@ def _memory_troubles(name: str, memory: Memory) -> Iterator[Trouble]:
         yield Trouble("memory_full", f"{name}'s store is full, with {use}: sets are refused, deletes still work")
     elif memory.used_bytes >= memory.limit_bytes * MEMORY_SHARE:
         yield Trouble("memory_nearly_full", f"{name}'s store is nearly full, with {use}")
+
+
+def _history_troubles(name: str, versions: VersionsQuota) -> Iterator[Trouble]:
+    if versions.is_full:
+        text = f"is full, so sets of kept keys are refused: {versions.describe()}"
+        yield Trouble("history_full", f"{name}'s history {text}")
+    elif versions.is_nearly_full:
+        yield Trouble("history_nearly_full", f"{name}'s history is nearly full: {versions.describe()}")
 
 
 def _certificate_troubles(name: str, certificate: Certificate) -> Iterator[Trouble]:

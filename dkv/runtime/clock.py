@@ -35,3 +35,8 @@ class MonotonicClock:
 def thread_ran_s() -> float:
     """Return the CPU time that the calling thread has used so far."""
     return time.thread_time()
+
+
+def true_wall_us() -> int:
+    """The wall time in microseconds since 1970."""
+    return time.time_ns() // 1000

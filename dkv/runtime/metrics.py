@@ -92,6 +92,8 @@ class Figures(msgspec.Struct, frozen=True):
     log_bytes: int | None = None
     memory_bytes: int | None = None
     memory_limit_bytes: int | None = None
+    versions_bytes: int | None = None
+    versions_limit_bytes: int | None = None
     memory_parts_bytes: Mapping[str, int] = msgspec.field(default_factory=dict)
     certificate_expires_at_s: float | None = None
     failed_handshakes: int | None = None
@@ -124,6 +126,8 @@ _GAUGES: Final = (
     ("dkv_kv_keys", "Keys in this node's replicas.", "keys"),
     ("dkv_kv_memory_bytes", "Estimated memory of keys, values and locks.", "memory_bytes"),
     ("dkv_kv_memory_limit_bytes", "The smallest --state-bytes-max of the members.", "memory_limit_bytes"),
+    ("dkv_history_memory_bytes", "Estimated memory of the versions of kept keys.", "versions_bytes"),
+    ("dkv_history_memory_limit_bytes", "The memory that the versions of kept keys may take.", "versions_limit_bytes"),
     ("dkv_raft_log_bytes", "Size of the entries in the log.", "log_bytes"),
     ("dkv_raft_voters", "Members that have a vote.", "voters"),
     ("dkv_raft_voters_reachable", "Voters to which this node has a link, itself included.", "voters_reachable"),

@@ -15,6 +15,7 @@ from collections.abc import Mapping
 from dkv.errors import DkvError, NoLeader
 from dkv.kv.commands import Row
 from dkv.protocol.auth import ROW_PREFIX
+from dkv.raft.contracts import NodeId
 from dkv.sharding.routing import ATTEMPT_S, PAUSE_S_MAX, Routing
 from dkv.sharding.rpc import Request
 from dkv.sharding.tasks import Tasks, outcomes, successes
@@ -89,7 +90,12 @@ class Revocation:
         """
         routing = self._routing
         until = routing.clock.now() + self._notice_s + self._gap_s
+        if await self.not_caught_up(until):
+            await asyncio.sleep(routing.clock.until(until))
+
+    async def not_caught_up(self, until: float) -> list[NodeId]:
+        """Ask each member to apply the latest entries of group 1, and return those that do not confirm it in time."""
+        routing = self._routing
         members = [each.identity for each in routing.directory.members()]
         ends = await outcomes({node: routing.rpc.ask(node, CatchUp(), type(None), until) for node in members})
-        if len(successes(ends)) < len(members):
-            await asyncio.sleep(routing.clock.until(until))
+        return sorted(ends.keys() - successes(ends).keys())

@@ -57,9 +57,10 @@ class ReadPage(GroupRequest, frozen=True):
 
         It is the scan's own level, except for a scan that lists folders (by a delimiter) and is not a snapshot scan. A
         page of folders depends on all keys in those folders, so reading it at one moment would require blocking every
-        writer.
+        writer. A scan of versions is the other exception, since their changes cannot be seen in the watches' history.
         """
-        return Level.NONE if self.query.delimiter and not self.holds else self.freshness.level
+        query = self.query
+        return Level.NONE if (query.delimiter or query.of_versions) and not self.holds else self.freshness.level
 
 
 class Paged(msgspec.Struct, frozen=True, array_like=True):

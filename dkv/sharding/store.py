@@ -18,11 +18,12 @@ from msgspec.structs import replace
 from dkv.errors import DkvError, LeaderHint, LeadershipLost, NoLeader, NoSpace, NotLeader, Outcome, SlotMoved
 from dkv.kv import features, transactions
 from dkv.kv.batches import check_values, validate_request
-from dkv.kv.commands import SYSTEM_PREFIX, Command, Op, Result, Row
+from dkv.kv.commands import SYSTEM_PREFIX, Command, Op, Result, Row, text_of
 from dkv.kv.properties import UNROUTED
 from dkv.kv.sharded import votes
 from dkv.kv.sharded.entries import Branch
 from dkv.kv.sharded.key_sets import key_set_of
+from dkv.kv.versions.notes import Retentions
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import GroupId, Ticket
 from dkv.raft.waiters import Waiter, Waiters
@@ -155,6 +156,9 @@ class ShardedStore:
     def system(self) -> Mapping[str, Row]:
         return self._home.store.system()
 
+    def retentions(self) -> Retentions:
+        return self._home.store.retentions()
+
     def locks(self) -> LockWaiters:
         return self._home.store.locks()
 
@@ -202,7 +206,7 @@ class ShardedStore:
         results: list[Result] = await self._waiters.outcome(
             lambda ticket: self.begin_write(commands, ticket, deadline=deadline)
         )
-        if commands[0].key.startswith(SYSTEM_PREFIX):
+        if _is_system_write(commands[0]):
             await self._revocation.spread()
         return results
 
@@ -227,7 +231,7 @@ class ShardedStore:
         """
         self._revocation.check()
         home = self._home.replica.machine
-        if home.feature_level < features.LATEST:
+        if home.feature_level < features.USUAL:
             features.require(commands, home.feature_level)
         limit = home.value_bytes_max
         if (len(commands) > 1 or 4 * len(commands[0].value) > limit) and validate_request(commands) > limit:
@@ -286,7 +290,7 @@ class ShardedStore:
             verdict, placed = await self._coordinator.commit(parts, deadline, is_patient=is_patient)
         except NoSpace as error:
             # A full group refuses even a repetition, whose first attempt may have run.
-            if any(command.id for command in commands):
+            if any(text_of(command.id) for command in commands):
                 error.outcome = Outcome.UNKNOWN
             raise
         if first.op not in (_TXN, _DELETE_PREFIX):
@@ -438,7 +442,12 @@ def _led_by(group: GroupId, leader: LeaderHint) -> NotLeader:
 
 def _is_for_home(command: Command) -> bool:
     """Whether the home group (group 1) serves the command, whatever its key's slot."""
-    return command.op in UNROUTED or command.key.startswith(SYSTEM_PREFIX)
+    return command.op in UNROUTED or _is_system_write(command)
+
+
+def _is_system_write(command: Command) -> bool:
+    """Whether the command acts on a system row. A purge does not: it deletes versions, which are in all groups."""
+    return command.key.startswith(SYSTEM_PREFIX) and command.op is not _DELETE_PREFIX
 
 
 def _slots_of(commands: Sequence[Command]) -> list[int]:

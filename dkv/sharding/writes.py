@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from dkv.errors import SlotMoved
-from dkv.kv.commands import Command, Result, utf8_bytes
+from dkv.kv.commands import Command, Result, text_of, utf8_bytes
 from dkv.kv.sharded import entries
 from dkv.kv.sharded.entries import Copy, Prepare, Step
 from dkv.kv.sharded.key_sets import key_set_of
@@ -37,7 +37,7 @@ class Write(GroupRequest, frozen=True):
 
     @property
     def may_be_abandoned(self) -> bool:
-        return bool(self.commands[0].id)
+        return bool(text_of(self.commands[0].id))
 
 
 class TakeStep(GroupRequest, frozen=True):

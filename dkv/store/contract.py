@@ -17,6 +17,7 @@ from dkv.kv.commands import Command, Result, Row
 from dkv.kv.state_machine import KeyValue
 from dkv.kv.stored_page import StoredPage
 from dkv.kv.structs import Page
+from dkv.kv.versions.notes import Retentions
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import GroupId, Ticket
 from dkv.raft.waiters import Waiter
@@ -68,7 +69,7 @@ class Scan(msgspec.Struct, frozen=True):
 
     An empty ``after`` starts at the first key. ``token`` is the continuation token that the previous page returned. If
     ``held`` is set, all pages are read from one snapshot of the state. ``closes`` means that the client wants no
-    further page, so the snapshot can be released.
+    further page, so the snapshot can be released. ``of_versions`` is as in ``Query``, and does not work with a token.
     """
 
     prefix: str | None
@@ -82,6 +83,7 @@ class Scan(msgspec.Struct, frozen=True):
     freshness_s: float | None = None
     closes: bool = False
     delimiter: str = ""
+    of_versions: bool = False
 
 
 class HeldElsewhere(Compacted):
@@ -176,6 +178,10 @@ class Keys(Protocol):
         """This node's copy of dkv's internal keys (*system rows*). The same object is returned until one of them
         changes.
         """
+        ...
+
+    def retentions(self) -> Retentions:
+        """The prefixes whose history is kept. Writes under them need notes. It is called for each write."""
         ...
 
     def view(self) -> View:

@@ -18,10 +18,11 @@ from dkv.directory import Directory
 from dkv.errors import Busy, DkvError, LeaderHint, LeadershipLost, NoLeader, NotLeader, Outcome
 from dkv.kv import features
 from dkv.kv.batches import check_values, form_payloads, validate_request
-from dkv.kv.commands import SYSTEM_PREFIX, Batch, Command, Op, Result, Row, encode_batch
+from dkv.kv.commands import SYSTEM_PREFIX, Batch, Command, Op, Result, Row, encode_batch, text_of
 from dkv.kv.log_clock import MarkClock
 from dkv.kv.properties import FREEING, URGENT
 from dkv.kv.state_machine import KeyValue
+from dkv.kv.versions.notes import Retentions
 from dkv.protocol import invitations, marks
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import GroupId, Ticket
@@ -35,6 +36,7 @@ from dkv.slots import HOME
 from dkv.store.batch_delay import BatchDelay
 from dkv.store.contract import Inspector, InspectReply, ReadReply, Scan, ScanReply, View
 from dkv.store.freshness import FreshReads
+from dkv.store.kept import KeptPrefixes
 from dkv.store.locks import LockWaiters
 from dkv.store.quota import KEY_OVERHEAD_BYTES, Quota, grows
 from dkv.store.scans import Scans
@@ -51,13 +53,14 @@ from dkv.store.tickets import (
     Write,
 )
 from dkv.store.timekeeper import Timekeeper
+from dkv.store.versions_quota import sets_kept_key
 
 if TYPE_CHECKING:
     from dkv.raft.replica import Replica
     from dkv.runtime.counters import Distribution
 
 
-_LATEST: Final = features.LATEST
+_USUAL: Final = features.USUAL
 _GET: Final = Op.GET
 _IDLE: Final = Phase.IDLE
 _NONE: Final = Level.NONE
@@ -150,6 +153,7 @@ class GroupStore:
         self._seen = View(directory.me.name, None, 0, 0)
         self._seen_turn = -1
         self.quota = Quota()
+        self.kept = KeptPrefixes(replica)
         self._invites_reads = False
         """Whether replies ask clients to send their next linearizable reads to this node.
 
@@ -234,6 +238,9 @@ class GroupStore:
     def system(self) -> Mapping[str, Row]:
         return self._replica.machine.system
 
+    def retentions(self) -> Retentions:
+        return self.kept.retentions
+
     def locks(self) -> LockWaiters:
         return self._locks
 
@@ -244,10 +251,11 @@ class GroupStore:
         return await self.scans.scan(scan, deadline=deadline)
 
     def follow(self) -> None:
-        """Update the scans and the requests that wait for locks. Called after each iteration of the Raft loop.
+        """Update the kept prefixes, the scans and the requests that wait for locks after each turn.
 
         Only the store of the home group (group 1) needs this.
         """
+        self.kept.follow()
         self.scans.follow()
         self._locks.follow()
 
@@ -271,7 +279,8 @@ class GroupStore:
         return self._mark_clock.mark(max(self.time_ms(), newest), floor, self._clock.now())
 
     async def write(self, commands: Sequence[Command], *, deadline: float) -> list[Result]:
-        """Call ``begin_write`` and await its results."""
+        """Call ``begin_write`` and await its results. The commands may have got their notes at another node."""
+        self.kept.check(commands)
         results: list[Result] = await self._host.waiters.outcome(
             lambda ticket: self.begin_write(commands, ticket, deadline=deadline)
         )
@@ -366,7 +375,7 @@ class GroupStore:
             raise self.not_leader()
         size_bytes = validate_request(commands)
         machine = self._replica.machine
-        if machine.feature_level < _LATEST and self._group == HOME:
+        if machine.feature_level < _USUAL and self._group == HOME:
             features.require(commands, machine.feature_level)
         if size_bytes > machine.value_bytes_max:
             check_values(commands, machine.value_bytes_max)
@@ -377,6 +386,9 @@ class GroupStore:
             raise Busy(text, retry_after_s=RETRY_AFTER_S)
         if self._is_near_quota:
             commands, ticket = self._within_quota(commands, ticket, deadline)
+        versions = self.quota.versions
+        if versions.is_full and any(sets_kept_key(command, machine) for command in commands):
+            commands, ticket = self._refuse_unless_retry(commands, ticket, deadline, sets_kept_key, versions.refusal())
         write = Write(commands, size_bytes, deadline, ticket)
         self._writing += 1
         self._writing_commands += len(commands)
@@ -409,19 +421,32 @@ class GroupStore:
     ) -> tuple[Sequence[Command], Ticket]:
         """Check a write against the memory quota when memory is short. Raises if the write is refused.
 
-        Returns the commands to propose, and the callback for their result. If the store is full, a write with an
-        idempotency id is not refused at once, because an earlier attempt of it may still succeed. An empty log entry is
-        proposed in its place, and the write is checked again once that entry is applied (see ``RecheckedWrite``).
+        Returns the commands to propose, and the callback for their result.
         """
         if not any(grows(command, self.machine) for command in commands):
             return commands, ticket
         if not self.quota.is_full:
             text = "The writes queued at this node may fill the store. Nothing was changed; try again shortly."
             raise Busy(text, retry_after_s=RETRY_AFTER_S)
+        return self._refuse_unless_retry(commands, ticket, deadline, grows, self.quota.refusal())
+
+    def _refuse_unless_retry(
+        self,
+        commands: Sequence[Command],
+        ticket: Ticket,
+        deadline: float,
+        is_refused: Callable[[Command, KeyValue], bool],
+        refusal: DkvError,
+    ) -> tuple[Sequence[Command], Ticket]:
+        """Raise ``refusal`` for a write without an idempotency id. For any other, return what to propose in its place.
+
+        An earlier attempt of such a write may still succeed. So an empty log entry is proposed, and the write is
+        checked again once that entry is applied (see ``RecheckedWrite``).
+        """
         # A lock request has an id in its value.
-        if not any(command.id or command.op is Op.LOCK for command in commands):
-            raise self.quota.refusal()
-        return [Command(Op.CLOCK)], RecheckedWrite(self, commands, deadline, ticket)
+        if not any(text_of(command.id) or command.op is Op.LOCK for command in commands):
+            raise refusal
+        return [Command(Op.CLOCK)], RecheckedWrite(self, commands, deadline, ticket, is_refused, refusal)
 
     def _knows_leader(self) -> bool:
         """Whether this node leads, or can redirect to the leader."""

@@ -16,6 +16,7 @@ from dkv.kv.properties import GROWING
 from dkv.kv.state_machine import KeyValue
 from dkv.kv.transactions import commands_in
 from dkv.runtime.memory import format_size
+from dkv.store.versions_quota import VERSION_OVERHEAD_BYTES, VersionsQuota
 
 KEY_OVERHEAD_BYTES: Final = 155
 """Python's overhead for a key, besides its encoded row. ``python -m tests.benchmarks.memory`` checks it."""
@@ -45,12 +46,13 @@ NO_LIMIT: Final = Limit(2**63, "")
 
 
 def estimate_bytes(machine: KeyValue) -> int:
-    """Estimate the memory of keys, values and locks.
+    """Estimate the memory of keys, values, locks, and the versions of kept keys.
 
-    The log, the history and the idempotency ids are left out. They have limits of their own, and deleting keys does not
-    shrink them.
+    The log, the watches' history and the idempotency ids are left out. They have limits of their own, and deleting
+    keys does not shrink them.
     """
-    return machine.size_bytes + KEY_OVERHEAD_BYTES * machine.count + CLAIM_BYTES * machine.locks.count
+    overhead_bytes = KEY_OVERHEAD_BYTES * machine.count + VERSION_OVERHEAD_BYTES * machine.versions_count
+    return machine.size_bytes + overhead_bytes + CLAIM_BYTES * machine.locks.count
 
 
 def grows(command: Command, machine: KeyValue) -> bool:
@@ -71,12 +73,14 @@ def grows(command: Command, machine: KeyValue) -> bool:
 class Quota:
     """Tracks the state's memory use against the limit, as of the last update.
 
-    ``room_bytes`` is how much the writes in flight may still add.
+    ``room_bytes`` is how much the writes in flight may still add. ``versions`` is the quota for the part of the
+    memory that holds the history of kept keys.
     """
 
-    __slots__ = ("is_full", "limit", "room_bytes", "used_bytes")
+    __slots__ = ("is_full", "limit", "room_bytes", "used_bytes", "versions")
 
     def __init__(self) -> None:
+        self.versions = VersionsQuota()
         self.limit = NO_LIMIT
         self.is_full = False
         self.follow(0, NO_LIMIT)
@@ -99,9 +103,10 @@ class Quota:
         It is not retryable, because somebody has to free space first, and the client should learn that at once.
         """
         limit_bytes, node = self.limit
+        of_kept_keys = " Deleting a kept key frees nothing until dkv history purge." if self.versions.used_bytes else ""
         return NoSpace(
             f"The store is full: it takes {format_size(self.used_bytes)} of memory, and {node} allows "
             f"{format_size(limit_bytes)}. Nothing was changed. Delete keys until it is below "
-            f"{format_size(int(limit_bytes * RESUME_SHARE))}, or raise --state-bytes-max.",
+            f"{format_size(int(limit_bytes * RESUME_SHARE))}, or raise --state-bytes-max.{of_kept_keys}",
             retryable=False,
         )

@@ -296,7 +296,7 @@ def _page_bytes(machine: KeyValue, query: Query) -> int:
 def query_of(scan: Scan, token: Cursor | None) -> Query:
     """Combine a request with its token into a query. Raises ``BadRequest`` if they contradict each other."""
     if token is None:
-        return Query(scan.prefix or "", scan.after, scan.limit, scan.keys_only, scan.delimiter)
+        return Query(scan.prefix or "", scan.after, scan.limit, scan.keys_only, scan.delimiter, scan.of_versions)
     if token.after is None:
         raise BadRequest(
             "This is a token for starting a watch, not a page token. For the next page, send the reply's field "

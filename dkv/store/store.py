@@ -12,6 +12,7 @@ from typing import Final, NoReturn
 
 from dkv.errors import NotReady
 from dkv.kv.commands import Command, Result, Row
+from dkv.kv.versions.notes import Retentions
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import GroupId, Ticket
 from dkv.store.contract import Inspector, InspectReply, Keys, ReadReply, Scan, ScanReply, View
@@ -77,6 +78,9 @@ class NotReadyStore:
 
     def system(self) -> Mapping[str, Row]:
         return _NO_ROWS if self._before is None else self._before.system()
+
+    def retentions(self) -> Retentions:
+        return Retentions()
 
     def view(self) -> View:
         return self._view if self._before is None else self._before.view()

@@ -6,7 +6,7 @@ request may have been applied.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final, Protocol
 
 from dkv.errors import DkvError, NotLeader, Timeout
@@ -17,7 +17,7 @@ from dkv.raft.contracts import Ticket
 from dkv.raft.status import OverdueWrite
 from dkv.raft.waiters import Waiter
 from dkv.store.contract import Inspector, InspectReply, ReadReply, elsewhere
-from dkv.store.quota import Quota, grows
+from dkv.store.kept import KeptPrefixes
 
 _ELSEWHERE: Final = Code.ELSEWHERE
 _LINEARIZABLE: Final = Level.LINEARIZABLE
@@ -26,7 +26,7 @@ _LINEARIZABLE: Final = Level.LINEARIZABLE
 class Owner(Protocol):
     """The part of ``GroupStore`` that its tickets call."""
 
-    quota: Quota
+    kept: KeptPrefixes
     reading: int
 
     @property
@@ -55,7 +55,7 @@ class Write(Waiter):
         self.size_bytes = size_bytes
 
     def as_overdue(self, proposed_at: float) -> OverdueWrite:
-        ids = [text_of(command.id) for command in self.commands if command.id]
+        ids = [text_of(command.id) for command in self.commands if text_of(command.id)]
         return OverdueWrite(proposed_at, self.size_bytes, self.done, ids[0] if ids else "", self.commands[0].key)
 
 
@@ -72,6 +72,7 @@ class PostponedWrite:
 
     def complete(self, value: Any) -> None:
         try:
+            self._store.kept.check(self._commands)
             self._store.take_write(self._commands, self._ticket, self._deadline)
         except DkvError as error:
             self._ticket.fail(error)
@@ -110,20 +111,29 @@ class RecheckedWrite:
 
     Such a write cannot simply be refused as "not applied". It may be a retry whose earlier attempt is still in flight,
     on this node or in the previous leader's log. So a no-op entry is committed first, which settles any earlier
-    attempt. The write is then checked again.
+    attempt. The write is then checked again, and fails with ``refusal`` if ``grows`` is still true of a command.
     """
 
-    __slots__ = ("_commands", "_refusal", "_retry", "_store", "_ticket")
+    __slots__ = ("_commands", "_grows", "_refusal", "_retry", "_store", "_ticket")
 
-    def __init__(self, store: Owner, commands: Sequence[Command], deadline: float, ticket: Ticket) -> None:
+    def __init__(
+        self,
+        store: Owner,
+        commands: Sequence[Command],
+        deadline: float,
+        ticket: Ticket,
+        grows: Callable[[Command, KeyValue], bool],
+        refusal: DkvError,
+    ) -> None:
         self._store = store
         self._commands = commands
         self._ticket = ticket
-        self._refusal = store.quota.refusal()
+        self._grows = grows
+        self._refusal = refusal
         self._retry = PostponedWrite(store, commands, deadline, ticket)
 
     def complete(self, value: Any) -> None:
-        if any(grows(command, self._store.machine) for command in self._commands):
+        if any(self._grows(command, self._store.machine) for command in self._commands):
             self._ticket.fail(self._refusal)
         else:
             self._retry.complete(None)

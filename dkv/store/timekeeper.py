@@ -41,6 +41,12 @@ life by this much. The period must be short enough for a leader that keeps resta
 between restarts. Otherwise the time would never advance.
 """
 
+VERSIONS_PERIOD_MS: Final = 60_000
+"""The same period while only the versions of kept keys expire. They may do so this much too late.
+
+Versions last for days, so an otherwise idle cluster should not write to its disks every second for them.
+"""
+
 CONTACT_CHECK_S: Final = 0.02
 """How often, at most, the timekeeper asks its replica whether the group still has a leader."""
 
@@ -103,11 +109,13 @@ class Timekeeper:
             return NEVER
         machine = replica.machine
         expiry_ms = machine.next_expiry_ms()
-        if expiry_ms is None and not replica.state.has_large_base(replica.applied_index):
+        may_wait = expiry_ms is None or (expiry_ms > machine.clock_ms and machine.only_versions_expire)
+        is_idle = may_wait and not replica.state.has_large_base(replica.applied_index)
+        if is_idle and expiry_ms is None:
             return NEVER
         now = self._clock.now()
-        due_ms = machine.clock_ms + CLOCK_PERIOD_MS
-        if expiry_ms is not None:
+        due_ms = machine.clock_ms + (VERSIONS_PERIOD_MS if is_idle else CLOCK_PERIOD_MS)
+        if expiry_ms is not None and not is_idle:
             due_ms = min(expiry_ms, due_ms)
         return max(self._paused_until, now + (due_ms - self.time_ms(replica, now)) / 1000)
 

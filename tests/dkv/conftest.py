@@ -16,7 +16,7 @@ from dkv.errors import DkvError, MembershipRefused, NotLeader
 from dkv.faults.clock import FaultyClock
 from dkv.kv.state_machine import KeyValue
 from dkv.leadership import low_disk
-from dkv.raft.contracts import NodeId
+from dkv.raft.contracts import Entry, NodeId
 from dkv.raft.host import Host
 from dkv.raft.messages import Message
 from dkv.raft.status import PeerProgress, ReplicaStatus, Role
@@ -56,6 +56,8 @@ class MemoryReplica:
         self.waiting: list[tuple[int, Any]] = []
         self.rounds = 0
         self.payloads: list[bytes] = []
+        self.unapplied: list[Entry] = []
+        self.term = 3
 
     def follow(self, leader: NodeId | None) -> None:
         """Become a follower."""
@@ -101,10 +103,6 @@ class MemoryReplica:
         return self.role is Role.LEADER
 
     @property
-    def term(self) -> int:
-        return 3
-
-    @property
     def applied_index(self) -> int:
         return self.last_index
 
@@ -129,6 +127,9 @@ class MemoryReplica:
 
     def has_large_base(self, applied_index: int) -> bool:
         return False
+
+    def between(self, after_index: int, last_index: int) -> list[Entry]:
+        return self.unapplied
 
     def last_payload_after(self, index: int) -> bytes | None:
         return None

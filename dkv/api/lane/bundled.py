@@ -73,7 +73,7 @@ class _BundledWrite(Exchange):
         """Return the client address that the forwarding node has passed on.
 
         It is trusted because only a node can send a bundle, and a node passes on only addresses from its trusted
-        proxies.
+        proxies, or that of its own client.
         """
         return self.headers.get(FORWARDED_FOR, "")
 

@@ -101,6 +101,7 @@ PARAMETERS: Final[Mapping[str, tuple[Json, str]]] = {
         "The value is sent or returned as base64, for bytes that are not text.",
     ),
     "delimiter": ({"type": "string", "examples": ["/"]}, "Keys that have it after the prefix are given as folders."),
+    "keep": ({"type": "string", "examples": ["30d"]}, "How long the versions are kept."),
     "keep_ttl": (_FLAG, "Leave the key's time to live as it is. A missing key is made permanent."),
     "key": ({"type": "string"}, "Only this key."),
     "revision": (_REVISION, "Wait until the key is at another revision; a key without a value is at 0."),
@@ -129,14 +130,18 @@ PARAMETERS: Final[Mapping[str, tuple[Json, str]]] = {
     ),
     "limit": (
         {"type": "integer", "minimum": 1, "maximum": PAGE_KEYS_MAX, "default": PAGE_KEYS_MAX},
-        "How many keys a page has at most.",
+        "How many keys or changes a page has at most.",
     ),
     "meta": (_FLAG, "With the revision of the key's creation, and what is left of its time to live."),
     "now": (_FLAG, "Release the lock immediately, although its holder may still be running. Needs token."),
     "prefix": ({"type": "string"}, "Only keys with this prefix."),
     "raw": (_FLAG, "The body is the value itself, not JSON."),
+    "since": (
+        {"type": "string", "examples": ["10m"]},
+        "Only changes from this time on: an age, or a time in ISO 8601 with its zone.",
+    ),
     "snapshot": (_FLAG, "All pages together are one state."),
-    "token": ({"type": "string"}, "For a scan: the previous page's next. For a lock: the grant to renew or revoke."),
+    "token": ({"type": "string"}, "For a page: the previous page's next. For a lock: the grant to renew or revoke."),
     "ttl": (
         {"type": "string", "examples": ["30s"]},
         "The time until the key expires or the lock is freed: 500ms, 2s, 1.5m, 1h.",

@@ -11,7 +11,7 @@ from dkv.api.bodies import CommandBody, DeleteBody, DeletedBody, DetailedReply, 
 from dkv.api.openapi.document import OperationDoc
 from dkv.api.plans import BY_KEY, COMMAND, WATCH
 from dkv.api.response import BYTES, EVENTS, HTML, JSON, TEXT
-from dkv.api.routes import locks, scans, shards, tokens, txn, waits
+from dkv.api.routes import history, locks, scans, shards, tokens, txn, waits
 from dkv.api.routes.admin import TransferRequest
 from dkv.directory import JoinAnswer, JoinRequest
 from dkv.errors import (
@@ -40,6 +40,7 @@ from dkv.errors import (
     WaitTimeout,
 )
 from dkv.placement.orders import MoveOrder, SettingsOrder
+from dkv.protocol import changes
 from dkv.protocol.auth import Rights
 from dkv.slots import SLOTS
 
@@ -542,4 +543,82 @@ TOKENS: Final[Mapping[str, OperationDoc]] = {
     ),
 }
 
-OPERATIONS: Final[Mapping[str, OperationDoc]] = {**KEYS, **LOCKS, **TOKENS, **CLUSTER, **NODE}
+_RULE: Final = {"prefix": "config/", "keep": 2592000, "complete_from": "2027-01-04T09:30:00.250000Z"}
+_CHANGE: Final = {
+    "key": "config/checkout",
+    "time": "2027-01-05T03:12:07.481516Z",
+    "author": "deploy",
+    "kind": "set",
+    "old": {"val": "on", "revision": 10},
+    "new": {"val": "off", "revision": 52},
+    "revision": 52,
+    "number": 0,
+    "sharded": False,
+    "earlier": None,
+}
+
+HISTORY: Final[Mapping[str, OperationDoc]] = {
+    "GET /v1/history": OperationDoc(
+        id="listChanges",
+        tag="History",
+        summary="Who changed a kept key or prefix, when, and from what",
+        detail="Give either `key` or `prefix`. Repeat the request with `next` as `token` until `next` is null.",
+        parameters=history.LIST_PARAMETERS,
+        headers=("X-DKV-Timeout",),
+        answer=changes.ChangePage,
+        answered={
+            "last page": {
+                "changes": [_CHANGE],
+                "next": None,
+                "now": "2027-01-05T03:20:00.250000Z",
+                "rules": [_RULE],
+                "purges": [],
+            }
+        },
+        errors=READ,
+    ),
+    "GET /v1/history/rules": OperationDoc(
+        id="listHistoryRules",
+        tag="History",
+        summary="The prefixes whose history is kept",
+        answer=changes.RulesReply,
+        answered={"one": {"rules": [_RULE]}},
+        errors=READ,
+    ),
+    "PUT /v1/history/rules": OperationDoc(
+        id="keepHistory",
+        tag="History",
+        summary="Keep the history of a prefix, or change its retention",
+        detail="Whoever may read a key can then read its earlier values. The first rule raises the feature level to 8.",
+        parameters=history.KEEP_PARAMETERS,
+        required=("prefix", "keep"),
+        headers=("X-DKV-Timeout",),
+        answer=changes.KeptReply,
+        answered={"first": {**_RULE, "raised_feature_level": True}},
+        errors=(*CHANGE, UpgradePending),
+    ),
+    "DELETE /v1/history/rules": OperationDoc(
+        id="stopHistory",
+        tag="History",
+        summary="Record no more changes under a prefix",
+        detail="The recorded versions stay for their retention, unless they are purged.",
+        parameters=history.STOP_PARAMETERS,
+        required=("prefix",),
+        headers=("X-DKV-Timeout",),
+        answer=changes.StoppedReply,
+        answered={"stopped": {"stopped": True}},
+        errors=CHANGE,
+    ),
+    "POST /v1/history/purge": OperationDoc(
+        id="purgeHistory",
+        tag="History",
+        summary="Remove the recorded versions of a key or a prefix",
+        parameters=history.SUBJECT_PARAMETERS,
+        headers=("X-DKV-Timeout",),
+        answer=changes.PurgedReply,
+        answered={"purged": {"purged": 12}},
+        errors=CHANGE,
+    ),
+}
+
+OPERATIONS: Final[Mapping[str, OperationDoc]] = {**KEYS, **LOCKS, **HISTORY, **TOKENS, **CLUSTER, **NODE}

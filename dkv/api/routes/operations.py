@@ -11,6 +11,7 @@ from dkv.backup.take import Backup
 from dkv.directory import JoinAnswer, JoinRequest
 from dkv.errors import LeaderHint
 from dkv.placement.orders import MoveOrder, SettingsOrder
+from dkv.sharding.history_rules import HistoryRules
 
 
 class Operations(Protocol):
@@ -46,6 +47,8 @@ class Operations(Protocol):
     async def place(self, order: SettingsOrder | MoveOrder, deadline: float) -> None:
         """Change the sharding settings, or carry out a move of slots or replicas that an operator has ordered."""
         ...
+
+    def history_rules(self) -> HistoryRules: ...
 
     async def backup(self, deadline: float) -> Backup:
         """Begin a backup that includes everything acknowledged before this call.

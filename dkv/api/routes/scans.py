@@ -25,12 +25,14 @@ from dkv.api.replies import BASE64, check_id
 from dkv.api.response import Response
 from dkv.api.routing import Need, Resource
 from dkv.api.write_ids import WriteIds
-from dkv.errors import BadRequest, Busy
+from dkv.errors import BadRequest, Busy, TooLarge
 from dkv.kv.commands import Code, Command, Dates, Op, Row, validate
 from dkv.kv.deletions import DELETIONS_MAX
 from dkv.kv.pages import PAGE_KEYS_MAX
 from dkv.kv.stored_page import StoredPage
 from dkv.kv.structs import Page
+from dkv.kv.versions.recording import DELETED_BYTES_MAX, DELETED_KEYS_MAX
+from dkv.runtime.memory import format_size
 from dkv.store.contract import Scan
 from dkv.store.store import Store
 
@@ -152,6 +154,12 @@ class ScanRoutes:
                 f"{DELETIONS_MAX} deleted prefixes are still being cleared away. Nothing was deleted; retry soon.",
                 retry_after_s=1.0,
             )
+        if result.code is Code.TOO_LARGE:
+            raise TooLarge(
+                f"The prefix has more kept keys than one request can record in their history. The limits are "
+                f"{DELETED_KEYS_MAX} keys and {format_size(DELETED_BYTES_MAX)}, and lower for each group of a sharded "
+                "cluster. Nothing was deleted; delete longer prefixes one by one, or use dkv history off first."
+            )
         return self._envelope.reply(exchange, _encode(DeletedBody(result.value, result.revision)))
 
 
@@ -168,15 +176,21 @@ def plan_deletion(exchange: Exchange) -> Command:
     return command
 
 
-def plan_scan(exchange: Exchange) -> Scan:
-    """Parse the parameters of ``GET /v1/kv``. Raises ``BadRequest``."""
-    parameters = exchange.parameters
+def page_limit(exchange: Exchange) -> int:
+    """Parse the parameter ``limit`` of a page. Raises ``BadRequest``."""
     limit = exchange.integer("limit")
     if limit is not None and not 1 <= limit <= PAGE_KEYS_MAX:
         raise BadRequest(
             f'limit is {limit}; it must be 1 to {PAGE_KEYS_MAX}. To get more keys, send the reply\'s field "next" as '
             "?token= in another request."
         )
+    return PAGE_KEYS_MAX if limit is None else limit
+
+
+def plan_scan(exchange: Exchange) -> Scan:
+    """Parse the parameters of ``GET /v1/kv``. Raises ``BadRequest``."""
+    parameters = exchange.parameters
+    limit = page_limit(exchange)
     token = parameters.get("token")
     if token is not None and "after" in parameters:
         raise BadRequest("The parameters token and after cannot be combined; send one of them.")
@@ -187,7 +201,7 @@ def plan_scan(exchange: Exchange) -> Scan:
     return Scan(
         prefix=parameters.get("prefix"),
         after=parameters.get("after", ""),
-        limit=PAGE_KEYS_MAX if limit is None else limit,
+        limit=limit,
         keys_only=exchange.flag("keys"),
         held=exchange.flag("snapshot"),
         token=token,

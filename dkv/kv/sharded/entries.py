@@ -114,7 +114,8 @@ class Vote(_Stored, frozen=True):
     - ``is_final``: true if the transaction has no else branch, so that ``failure`` becomes its result.
     - ``is_anchor``: true if this group stores the transaction's idempotency id.
     - ``earlier``: the stored result, if the transaction has already run with that id. If the request is so old that the
-      group may have forgotten its idempotency ids, this is a ``MARK_EXPIRED`` result.
+      group may have forgotten its idempotency ids, this is a ``MARK_EXPIRED`` result. For a prefix deletion that is too
+      large to record, it is a ``TOO_LARGE`` result.
     - ``slots``: for a prefix deletion, the number of slots that this group owns.
     - ``floor``: set if the vote is ``FORGOTTEN``. The group refuses all of this coordinator's transactions with a
       ``TxnId.number`` up to this value.
@@ -392,6 +393,12 @@ def step_of(command: Command) -> Step:
         return _decoder.decode(command.value)
     except UNREADABLE as error:
         raise BadBatch(f"the SHARD command cannot be decoded: {error}") from None
+
+
+def prepared_by(command: Command) -> list[Command]:
+    """Return the commands that a ``SHARD`` command prepares. Only a ``Prepare`` has any."""
+    step = step_of(command)
+    return step.part.commands() if isinstance(step, Prepare) else []
 
 
 def needs(step: Step) -> KeySet | None:

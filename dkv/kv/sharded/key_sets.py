@@ -10,9 +10,10 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from dkv.kv.commands import SYSTEM_PREFIX, Command, Op, text_of
+from dkv.kv.commands import SYSTEM_PREFIX, VERSION_PREFIX, Command, Op, text_of
 from dkv.kv.properties import KEYED
 from dkv.kv.transactions import Compare, transaction_of
+from dkv.kv.versions import names
 from dkv.slots import slot_of
 
 
@@ -68,7 +69,9 @@ def key_set_of(commands: Iterable[Command], compares: Sequence[Compare] = (), id
             if not command.key.startswith(SYSTEM_PREFIX):
                 writes.add(command.key) if command.op is not Op.GET else reads.add(command.key)
         elif command.op is Op.DELETE_PREFIX:
-            return KeySet(prefix=command.key, clears=True)
+            # A purge locks the keys whose versions it deletes, so that no new version shares its log entry.
+            is_purge = command.key.startswith(VERSION_PREFIX)
+            return KeySet(prefix=names.key_in(command.key) if is_purge else command.key, clears=True)
         elif command.op is Op.TXN:
             transaction = transaction_of(command)
             inner = key_set_of([*transaction.then, *(transaction.otherwise or ())], transaction.compares)

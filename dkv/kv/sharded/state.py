@@ -18,7 +18,21 @@ from msgspec.structs import replace
 
 from dkv.kv import transactions
 from dkv.kv.barriers import Cleared
-from dkv.kv.commands import FINGERPRINT_BYTES, NO_MARK, Code, Command, MarkedId, Op, Result, Row, unmarked, utf8_bytes
+from dkv.kv.commands import (
+    FINGERPRINT_BYTES,
+    FIRST_USER_KEY,
+    NO_MARK,
+    Code,
+    Command,
+    MarkedId,
+    Op,
+    Result,
+    Row,
+    note_of,
+    unmarked,
+    utf8_bytes,
+    with_note,
+)
 from dkv.kv.deletions import DELETIONS_MAX, EXPIRED_KEYS_MAX
 from dkv.kv.digest import hash_part
 from dkv.kv.expiries import SLOT_MS
@@ -31,6 +45,7 @@ from dkv.kv.sharded.key_sets import KeySet, key_set_of
 from dkv.kv.sharded.migration import Migration
 from dkv.kv.sharded.prepared import Prepared
 from dkv.kv.structs import Answer
+from dkv.kv.versions import recording
 from dkv.slots import SLOTS, slot_of
 
 REFUSED: Final = Result(Code.ELSEWHERE, 0, False)
@@ -60,7 +75,7 @@ class Shard:
 
     def owns(self, keys: Sequence[str] | frozenset[str]) -> bool:
         owned = self.migration.ownership.owned
-        return all([owned[slot_of(key)] or key < "\x01" for key in keys])  # noqa: C419 - faster for a single key
+        return all([owned[slot_of(key)] or key < FIRST_USER_KEY for key in keys])  # noqa: C419 - faster for one key
 
     def admits_all(self, commands: Sequence[Command]) -> bool:
         """A fast check of whether all commands of a log entry may run in this Raft group.
@@ -172,16 +187,25 @@ class Shard:
         if self.prepared.blocks(key_set) or self._expiring_in(key_set, machine.clock_ms, machine.clock_ms + 1):
             return None if step.is_patient else self.prepared.add(Record(step.txn, step.groups, Vote(VoteKind.BLOCKED)))
         answered, expired = self._answered_before(step.part, machine.clock_ms)
+        earlier = expired or self._earlier_result(step.part.anchor, machine.clock_ms)
         vote = Vote(
             VoteKind.READY,
             failure=_first_failure(step.part, machine),
             is_final=step.part.otherwise is None,
             is_anchor=step.part.anchor is not None,
-            earlier=expired or self._earlier_result(step.part.anchor, machine.clock_ms),
+            earlier=earlier or (self._refusal_to_record(step.part, machine) if key_set.clears else None),
             slots=sum(self.migration.ownership.owned) if key_set.clears else None,
             cleared=self.migration.ownership.cleared,
         )
         return self.prepared.add(Record(step.txn, step.groups, vote, step.part, answered), key_set)
+
+    def _refusal_to_record(self, deletion: Part, machine: Machine) -> Result | None:
+        """Refuse a prefix deletion that is too large to record. In phase two, other groups may have committed it."""
+        (command,) = deletion.commands()
+        note = note_of(command)
+        if note is None:
+            return None
+        return recording.refusal(command, note, self._rows, machine.get, sum(self.migration.ownership.owned))
 
     def _earlier_result(self, anchor: Anchor | None, clock_ms: int) -> Result | None:
         """Look up an idempotency id. Return the result to use instead of running the command, or None if it may run."""
@@ -221,7 +245,11 @@ class Shard:
         Without the mark, the command cannot be refused as too old in phase two of the commit. The idempotency table
         still records the mark.
         """
-        return replace(command, id=self._answered.note(command.id)) if isinstance(command.id, MarkedId) else command
+        id = command.id
+        if not isinstance(id, MarkedId):
+            return command
+        plain = replace(command, id=self._answered.note(id))
+        return plain if id.note is None else with_note(plain, id.note)
 
     def _result_of(self, command: Command, earlier: Result | None, machine: Machine) -> Result:
         """Return a command's result in phase two of a two-phase commit.

@@ -14,11 +14,12 @@ from operator import itemgetter
 
 from msgspec.structs import replace
 
-from dkv.kv.commands import Code, Command, Op, Result
+from dkv.kv.commands import Code, Command, Op, Result, note_of, text_of, with_note
 from dkv.kv.idempotency import fingerprint
 from dkv.kv.sharded.entries import Anchor, Branch, Part, Placed, Verdict, Vote, VoteKind
 from dkv.kv.sharded.key_sets import anchor_slot
 from dkv.kv.transactions import Transaction, transaction_of
+from dkv.kv.versions.notes import inheriting
 from dkv.slots import HOME, SLOTS, slot_of
 
 
@@ -30,16 +31,28 @@ def divide(commands: Sequence[Command], owner: Callable[[int], int], groups: Col
     """
     first = commands[0]
     if first.op is Op.DELETE_PREFIX:
-        parts = {group: Part(then=[(0, replace(first, id=""))]) for group in (HOME, *groups)}
+        deletion = with_note(replace(first, id=""), note_of(first))
+        parts = {group: Part(then=[(0, deletion)]) for group in (HOME, *groups)}
         keeper = HOME
     elif first.op is Op.TXN:
-        parts = _by_keys(transaction_of(first), owner)
+        parts = _by_keys(_noted_transaction(first), owner)
         keeper = owner(anchor_slot(first))
     else:
         return _by_keys(Transaction([], list(commands)), owner)  # Each command of a batch has its own id.
-    if first.id:
+    if text_of(first.id):
         parts[keeper] = replace(parts[keeper], anchor=Anchor(first.id, slotted_fingerprint(first)))
     return parts
+
+
+def _noted_transaction(command: Command) -> Transaction:
+    """Decode a transaction. Its commands will run on their own, so each gets its part of the transaction's note."""
+    transaction = transaction_of(command)
+    note = note_of(command)
+    if note is None:
+        return transaction
+    then = [inheriting(each, note) for each in transaction.then]
+    otherwise = transaction.otherwise and [inheriting(each, note) for each in transaction.otherwise]
+    return Transaction(transaction.compares, then, otherwise)
 
 
 def _by_keys(transaction: Transaction, owner: Callable[[int], int]) -> dict[int, Part]:

@@ -26,6 +26,8 @@ from dkv.kv.batches import check_values
 from dkv.kv.commands import Batch, Command, Result, encode_batch
 from dkv.kv.log_clock import MarkClock
 from dkv.kv.state_machine import KeyValue
+from dkv.kv.versions.notes import Retentions
+from dkv.kv.versions.rules import rules_in
 from dkv.protocol import marks
 from dkv.protocol.levels import Level
 from dkv.runtime.clock import MonotonicClock
@@ -60,6 +62,9 @@ class FakeStore:
 
     def system(self) -> Mapping[str, Any]:
         return self.machine.system
+
+    def retentions(self) -> Retentions:
+        return Retentions([rules_in(self.machine.system)])
 
     @property
     def applied_index(self) -> int:

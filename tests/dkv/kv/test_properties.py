@@ -14,7 +14,7 @@ from dkv.kv.transactions import Transaction, command_of
 
 def test_every_operation_declares_properties_with_a_valid_feature_level():
     assert list(PROPERTIES) == list(Op)
-    assert all(features.FIRST <= row.level <= features.LATEST for row in PROPERTIES.values())
+    assert all(features.FIRST <= row.level <= features.USUAL for row in PROPERTIES.values())
 
 
 def test_no_op_is_added_to_an_already_released_feature_level():

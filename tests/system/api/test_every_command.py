@@ -23,7 +23,7 @@ import pytest
 from dkv.api.openapi.operations import KEYS, LOCKS
 from dkv.client import AsyncClient, Client, DkvError, Get, Set
 from dkv.kv.commands import Op
-from dkv.kv.features import LATEST
+from dkv.kv.features import USUAL
 from dkv.kv.properties import IN_TRANSACTIONS, ON_LOCKS, PROPERTIES
 from dkv.slots import slot_of
 from tests.system.commands import dkv
@@ -167,8 +167,8 @@ def test_every_command_works_through_a_rolling_upgrade_a_backup_and_a_restore(st
         agree_on("/hashkv", "digest")
 
         upgrade(1)
-        eventually(lambda: [node.ask("GET", "/status").json["feature_level"] for node in nodes], [LATEST] * 2)
-        applied += run_all(nodes[1], client, LATEST)
+        eventually(lambda: [node.ask("GET", "/status").json["feature_level"] for node in nodes], [USUAL] * 2)
+        applied += run_all(nodes[1], client, USUAL)
         keys = found(client)
         move(1, 2)
         repeat_all(nodes[0], client, applied, keys)
@@ -209,7 +209,7 @@ def test_a_rolling_upgrade_applies_no_forwarded_write_twice(start, tmp_path, gro
         try:
             for place in (1, 0, 2):
                 restart(place)
-            eventually(lambda: [node.ask("GET", "/status").json["feature_level"] for node in nodes], [LATEST] * 3)
+            eventually(lambda: [node.ask("GET", "/status").json["feature_level"] for node in nodes], [USUAL] * 3)
             restart(nodes.index(leading(nodes)))
         finally:
             is_over.set()
@@ -481,7 +481,7 @@ async def test_every_command_gives_the_same_answer_through_every_client_and_rout
     others = [start("n2", *flags, "redirect", wait=False), start("n3", *flags, "forward", wait=False)]
     addresses = [first.ready["rest"], *(node.wait_ready().ready["rest"] for node in others)]
     with Client(addresses, PATIENCE_S, token=root) as admin:
-        eventually(lambda: (len(admin.nodes()["voters"]), admin.status()["feature_level"]), (3, LATEST))
+        eventually(lambda: (len(admin.nodes()["voters"]), admin.status()["feature_level"]), (3, USUAL))
         user = root and admin.create_token("user", read=["{"], write=["{"])
         lead_all_groups(admin, groups, replicas)
         paths, wrong = Paths(addresses, admin), []

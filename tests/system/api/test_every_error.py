@@ -6,9 +6,10 @@ from contextlib import asynccontextmanager
 import pytest
 from aiohttp import ClientSession, web
 
-from dkv import FEATURE_LEVEL, errors
+from dkv import errors
 from dkv.client import AsyncClient, Client, Retry
 from dkv.client.requests.advice import WAIT_LONGER
+from dkv.kv.features import USUAL
 from dkv.protocol.error_body import FIELDS
 from tests.dkv.api.conftest import start_edge  # noqa: F401 - a fixture
 from tests.system.processes import eventually
@@ -88,7 +89,7 @@ async def check_clients(status, body):
 
 async def test_errors_from_a_running_node_reach_both_clients_with_all_their_fields(start):
     node = start("n1")
-    eventually(lambda: node.ask("GET", "/status").json["feature_level"], FEATURE_LEVEL)
+    eventually(lambda: node.ask("GET", "/status").json["feature_level"], USUAL)
     for code, line, body, headers in PROVOKED:
         async with (
             ClientSession(f"http://{node.ready['rest']}") as session,

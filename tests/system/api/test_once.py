@@ -14,7 +14,7 @@ from dkv.client import Client, Set, UnknownOutcome
 from dkv.client.requests.protocol import Reply
 from dkv.client.requests.steps import Failed, Failure, Send
 from dkv.client.transport.pool_sync import Exchange
-from dkv.kv.features import LATEST
+from dkv.kv.features import USUAL
 from dkv.kv.idempotency import IDS_MAX
 from tests.system import kept_data
 from tests.system.processes import PATIENCE_S, Process, Start, cluster, eventually
@@ -135,7 +135,7 @@ def test_a_write_retried_across_the_upgrade_from_0_7_takes_effect_once(
         bob.set(keys[0], "bob")
         assert nodes[0].end() == 0
         nodes[0] = start("n1", rest=nodes[0].ready["rest"])
-        eventually(lambda: nodes[0].ask("GET", "/status").json["feature_level"], LATEST)
+        eventually(lambda: nodes[0].ask("GET", "/status").json["feature_level"], USUAL)
         assert bob.get(keys[0]) == "bob"
 
     def lose_first_request(send: Send, exchanges: list[Exchange]) -> None:

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import dkv
-from dkv.kv.features import LATEST
+from dkv.kv.features import USUAL
 from tests.harness.command import Harness
 from tests.system.releases import archive
 
@@ -40,7 +40,7 @@ def test_clients_do_not_notice_an_upgrade_from_the_released_version(tmp_path: Pa
 def test_a_cluster_with_tokens_is_upgraded_from_0_5_and_sharded_without_client_errors(tmp_path: Path) -> None:
     older = archive("0.5.0.dev0", tmp_path)
     checks = valid(tmp_path / "run", "upgrade", "--from", str(older), "--groups", "3", "--tokens")
-    assert [checks["feature level"][when]["feature_level"] for when in ("before", "after")] == [2, LATEST]
+    assert [checks["feature level"][when]["feature_level"] for when in ("before", "after")] == [2, USUAL]
     assert "no client saw an error" in checks
 
 

@@ -14,7 +14,7 @@ import pytest
 
 from dkv.client import AnswerLost, Client, DkvError, Get, Set
 from dkv.client.requests.calls import batch, put
-from dkv.kv.features import LATEST, MARKED_CALLS, SCOPED_IDS
+from dkv.kv.features import MARKED_CALLS, SCOPED_IDS, USUAL
 from dkv.slots import slot_of
 from tests.system.kept_data import settle
 from tests.system.processes import PATIENCE_S, Process, Start, cluster, eventually, leading
@@ -62,7 +62,7 @@ def test_a_node_can_be_downgraded_only_until_all_nodes_have_run_the_new_version_
     assert old.end() == 0
     upgraded = start("n1")
     eventually(lambda: transact(new[0]), "OK")
-    assert (upgraded.get("by"), level(upgraded)) == ("txn", LATEST)
+    assert (upgraded.get("by"), level(upgraded)) == ("txn", USUAL)
 
     # From now on the old version neither opens its data nor joins, and trying does no harm.
     assert upgraded.end() == 0
@@ -117,7 +117,7 @@ def test_an_upgraded_node_can_be_downgraded_only_by_wiping_it_and_rejoining(
         restart("n3", start)
         assert level(nodes["n3"]) == level_before
         restart("n1", start)
-        eventually(lambda: [level(node) for node in nodes.values()], [LATEST] * 3)
+        eventually(lambda: [level(node) for node in nodes.values()], [USUAL] * 3)
         assert {key: nodes["n1"].get(key) for key in written} == written
 
 
@@ -160,7 +160,7 @@ def test_request_ids_are_separate_for_each_token_after_an_upgrade(start: Start, 
     assert (order(books, "{shop}/books"), order(toys, "{shop}/toys")) == (first, "ID_REUSED")
     assert nodes[0].settled("POST", "/v1/unlock/a?forward=1").status in (404, 501)
     upgrade(1)
-    eventually(lambda: [level(node) for node in nodes], [LATEST] * 2)
+    eventually(lambda: [level(node) for node in nodes], [USUAL] * 2)
     second = order(toys, "{shop}/toys")
     assert [order(books, "{shop}/books"), order(toys, "{shop}/toys")] == [first, second]
     assert isinstance(first, int)
@@ -267,7 +267,7 @@ def test_reads_in_a_batch_get_request_ids_only_after_the_last_old_node_is_upgrad
         assert swap("mixed")[1:] == swap("mixed")[1:]
         assert [level(node) for node in nodes] == [MARKED_CALLS] * 2
         upgrade(1)
-        eventually(lambda: [level(node) for node in nodes], [LATEST] * 2)
+        eventually(lambda: [level(node) for node in nodes], [USUAL] * 2)
         firsts = {atomic: swap(f"new {atomic}", atomic) for atomic in (True, False)}
         move(1, 2)
         for atomic, first in firsts.items():

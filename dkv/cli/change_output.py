@@ -1,0 +1,121 @@
+"""Prints the changes of ``dkv history show``: a heading for each request, and below it a line for each key."""
+
+from __future__ import annotations
+
+import shutil
+import sys
+from collections.abc import Iterator, Sequence
+from itertools import groupby, takewhile
+from operator import attrgetter, eq
+from typing import Final
+
+from dkv.cli.commands import PIPE_WIDTH, print_line, visible
+from dkv.cli.moments import local_text
+from dkv.notation import counted
+from dkv.protocol.changes import Change, ChangedValue
+
+REQUESTS_SHOWN: Final = 20
+KEYS_SHOWN: Final = 10
+"""How many requests a terminal shows by default, and how many keys of each, so that the newest stay in view."""
+
+PART_WIDTH_MIN: Final = 12
+"""The least width of a key or a value. In a narrower terminal, lines wrap."""
+
+CONTEXT_CHARS: Final = 8
+"""If a long value is shown from its first difference on, this many equal characters precede that."""
+
+_INDENT: Final = "  "
+_ARROW: Final = " -> "
+_CUT: Final = "..."
+
+
+def print_changes(changes: Sequence[Change], total: int, *, may_shorten: bool) -> None:
+    """Print ``changes``, which are the newest of ``total``. With ``may_shorten``, a terminal gets only a screenful."""
+    is_terminal = sys.stdout is not None and sys.stdout.isatty()
+    width = shutil.get_terminal_size().columns if is_terminal else PIPE_WIDTH
+    for line in lines_of(changes, total, width, is_short=may_shorten and is_terminal):
+        print_line(line)
+
+
+def lines_of(changes: Sequence[Change], total: int, width: int, *, is_short: bool) -> Iterator[str]:
+    requests = [list(same) for _, same in groupby(changes, attrgetter("time", "author"))]
+    if is_short:
+        requests = requests[:REQUESTS_SHOWN]
+    shown = [request[:KEYS_SHOWN] if is_short else request for request in requests]
+    longest = max(_width(visible(change.key)) for request in shown for change in request)
+    key_width = min(longest, max(PART_WIDTH_MIN, width // 2))
+    for request, listed in zip(requests, shown, strict=True):
+        yield _fitted(_heading(request), width)
+        for change in listed:
+            yield _line(change, key_width, width)
+        if len(listed) < len(request):
+            yield f"{_INDENT}and {counted(len(request) - len(listed), 'more key')}"
+    if older := total - sum(map(len, requests)):
+        yield f"and {counted(older, 'older change')}: use --limit {total} to see all"
+
+
+def _heading(request: list[Change]) -> str:
+    first = request[0]
+    heading = f"{local_text(first.time)}  {visible(first.author)}"
+    if len(request) == 1:
+        return heading
+    verb = "deleted" if all(change.kind == "delete" for change in request) else "changed"
+    return f"{heading}  {verb} {counted(len({change.key for change in request}), 'key')}"
+
+
+def _line(change: Change, key_width: int, width: int) -> str:
+    key = _fitted_from_end(visible(change.key), key_width)
+    start = f"{_INDENT}{key}{' ' * (key_width - _width(key))}  "
+    room = max(2 * PART_WIDTH_MIN, width - _width(start) - len(_ARROW))
+    old_text = _text(change.old)
+    new_text = _text(change.new)
+    old = _shown(change.old, old_text, "(none)")
+    new = _shown(change.new, new_text, "(deleted)")
+    skipped = _equal_chars(old_text, new_text) - CONTEXT_CHARS
+    if _width(old) + _width(new) > room and skipped > len(_CUT) and old_text != new_text:
+        old = _shown(change.old, _CUT + old_text[skipped:], "")
+        new = _shown(change.new, _CUT + new_text[skipped:], "")
+    old = _fitted(old, max(room // 2, room - _width(new)))
+    return f"{start}{old}{_ARROW}{_fitted(new, room - _width(old))}"
+
+
+def _equal_chars(old: str, new: str) -> int:
+    """The length of the beginning that two texts share."""
+    return sum(1 for _ in takewhile(bool, map(eq, old, new)))
+
+
+def _text(content: ChangedValue | None) -> str:
+    """The value's text. Only as much as a pipe gets is decoded."""
+    value = "" if content is None else content.value[:PIPE_WIDTH]
+    return value if isinstance(value, str) else value.decode(errors="backslashreplace")
+
+
+def _shown(content: ChangedValue | None, text: str, absent: str) -> str:
+    """A value in quotes, so that it cannot be mistaken for the word for an absent one."""
+    if content is None:
+        return absent
+    kind = "" if content.type is None else "b"
+    ttl = "" if content.ttl is None else f" (ttl {content.ttl:g}s)"
+    return f'{kind}"{visible(text)}{_CUT if content.truncated else ""}"{ttl}'
+
+
+def _width(text: str) -> int:
+    if text.isascii():
+        return len(text)
+    from rich.cells import cell_len  # Imported late: Rich takes a fifth of a command's start-up time.
+
+    return cell_len(text)
+
+
+def _fitted(text: str, width: int) -> str:
+    """Cut the end of a text that takes more than ``width`` columns."""
+    if _width(text) <= width:
+        return text
+    from rich.cells import set_cell_size
+
+    return set_cell_size(text, width - len(_CUT)) + _CUT
+
+
+def _fitted_from_end(key: str, width: int) -> str:
+    """Cut the beginning of a long key, because the keys of one prefix differ at their ends."""
+    return _fitted(key[::-1], width)[::-1]

@@ -1,0 +1,191 @@
+"""The commands ``dkv history``, which show who changed kept keys, and say which prefixes are kept."""
+
+from __future__ import annotations
+
+import shlex
+from datetime import datetime
+
+import click
+import msgspec
+
+from dkv.cli.change_output import print_changes
+from dkv.cli.commands import Options, client_command, complain, print_json, print_line
+from dkv.cli.listings import read_listing
+from dkv.cli.moments import Moment, local_text
+from dkv.client.requests import changes
+from dkv.client.requests.arguments import TTL_S_MAX
+from dkv.client.requests.changes import Listing
+from dkv.errors import ClientExit, exit_codes
+from dkv.notation import counted, duration_text
+from dkv.protocol.changes import ChangePage, HistoryRule, KeptReply
+from dkv.runtime.command_line import CommandsByTask, Time
+
+_HELP = """Show who changed a key, when, and from what.
+
+The history is kept only for the prefixes for which an admin has turned it on.
+
+\b
+Examples:
+  dkv history on config/ --keep 30d
+  dkv history show config/ --prefix
+  dkv export config/ --at 10m > then.jsonl && dkv import --replace config/ then.jsonl
+"""
+
+_prefix_option = click.option("--prefix", "is_prefix", is_flag=True, help="All keys that begin with KEY.")
+
+
+def history_commands() -> list[click.Command]:
+    """Return the commands that ``dkv`` adds from this module."""
+    return [CommandsByTask("history", [_show, _on, _off, _rules, _purge], help=_HELP, epilog=exit_codes("dkv"))]
+
+
+@client_command("show", answers_no=True, timeout_help="The timeout of each page of 1000 changes, with all retries.")
+@click.argument("key")
+@_prefix_option
+@click.option("--since", type=Moment(), help="Only changes from this time on: an age such as 10m, or ISO 8601.")
+@click.option("--limit", type=click.IntRange(min=1), metavar="COUNT", help="Only the newest COUNT changes.")
+def _show(options: Options, key: str, is_prefix: bool, since: datetime | None, limit: int | None) -> None:
+    """List the changes of KEY, newest first. Exit code 1 if it has none, and its history is not kept.
+
+    A time in the list, given to "dkv export --at", selects the state just before that change.
+
+    \b
+    Examples:
+      dkv history show config/checkout
+      dkv history show config/ --prefix --since 2h
+      dkv history show config/ --prefix -o json | jq -r '.[].author'
+    """
+    listing = Listing(key, is_prefix, since, limit)
+    with options.bulk_client() as client:
+        last = read_listing(client, listing)
+    found = listing.newest_first()
+    if options.json:
+        print_json(found)
+    elif found:
+        print_changes(found, listing.total, may_shorten=limit is None)
+    elif last.rules:
+        print_line(f"No change is recorded{'' if since is None else f' since {local_text(since)}'}.")
+    if not last.rules:
+        folder = key if is_prefix else key[: key.rfind("/") + 1] or key
+        command = f"dkv history on {shlex.quote(folder) if folder else 'PREFIX'} --keep 30d"
+        complain(
+            f"The history of {_named(key, is_prefix)} is not kept. To record its changes, an admin runs: {command}"
+        )
+        if not found:
+            raise click.exceptions.Exit(ClientExit.REFUSED)
+    elif not options.json:
+        _mention_purges(last)
+
+
+def _mention_purges(page: ChangePage) -> None:
+    if len(page.purges) == 1:
+        complain(f"Earlier changes of {_named(page.purges[0].key, page.purges[0].prefix)} were purged.")
+    elif page.purges:
+        complain(f"Earlier changes of {len(page.purges)} keys or prefixes were purged.")
+
+
+def _named(key: str, is_prefix: bool) -> str:
+    return f"{key}*" if is_prefix else key
+
+
+@client_command("on")
+@click.argument("prefix")
+@click.option("--keep", required=True, type=Time(1, TTL_S_MAX), help="How long each change is kept, such as 30d.")
+def _on(options: Options, prefix: str, keep: float) -> None:
+    """Record the changes of the keys that begin with PREFIX, or change how long they are kept.
+
+    Whoever may read a key can then read its earlier values, also after its deletion. A cluster's first rule raises its
+    feature level, so that it cannot be rolled back to dkv 0.18.
+
+    \b
+    Example:
+      dkv history on config/ --keep 30d
+    """
+    with options.changing() as client:
+        before = {rule.prefix: rule for rule in client.history_rules()}.get(prefix)
+        kept = client._run(changes.keep(prefix, keep), None, options.change_timeout)
+    if options.json:
+        print_json(kept)
+        return
+    print_line(f"ok, the history of {prefix}* is kept for {duration_text(kept.keep)}, from {_start(kept)} on")
+    for remark in _consequences(kept, before):
+        print_line(remark)
+
+
+def _consequences(kept: KeptReply, before: HistoryRule | None) -> list[str]:
+    remarks = []
+    if before is None:
+        remarks.append("Whoever may read one of these keys can read its earlier values, also after its deletion.")
+    elif kept.keep < before.keep:
+        remarks.append(_what_stays(kept.prefix))
+    elif kept.keep > before.keep:
+        remarks.append("The recorded versions keep their shorter retention, so export --at begins anew from now.")
+    if kept.raised_feature_level:
+        remarks.append("The cluster is now at feature level 8, and cannot be rolled back to dkv 0.18.")
+    return remarks
+
+
+def _what_stays(prefix: str) -> str:
+    command = f"dkv history purge {shlex.quote(prefix)} --prefix"
+    return f"The recorded versions stay for their old retention. To remove them: {command}"
+
+
+def _start(rule: HistoryRule) -> str:
+    return "(repeat dkv history on)" if rule.complete_from is None else local_text(rule.complete_from)
+
+
+@client_command("off", answers_no=True)
+@click.argument("prefix")
+def _off(options: Options, prefix: str) -> None:
+    """Record no more changes under PREFIX. Exit code 1 if it has no rule.
+
+    The recorded versions stay for their retention, unless "dkv history purge" removes them.
+
+    \b
+    Example:
+      dkv history off config/
+    """
+    with options.changing() as client:
+        if prefix not in [rule.prefix for rule in client.history_rules()]:  # A retried stop would say so too.
+            complain(f"No rule has exactly the prefix {prefix}. Nothing was changed; dkv history rules lists them.")
+            raise click.exceptions.Exit(ClientExit.REFUSED)
+        client.stop_history(prefix, timeout=options.change_timeout)
+    options.say(f"ok, changes of {prefix}* are no longer recorded", {"prefix": prefix, "stopped": True})
+    if not options.json:
+        print_line(_what_stays(prefix))
+
+
+@client_command("rules")
+def _rules(options: Options) -> None:
+    """List the kept prefixes, and how far back their histories are complete.
+
+    \b
+    Example:
+      dkv history rules
+    """
+    with options.client() as client:
+        rules = client.history_rules()
+    if not rules:
+        options.say("No history is kept. To keep one: dkv history on PREFIX --keep 30d", rules)
+        return
+    rows = [{"prefix": rule.prefix, "keep": duration_text(rule.keep), "complete_from": _start(rule)} for rule in rules]
+    options.show(msgspec.to_builtins(rules), rows=lambda _: rows)
+
+
+@client_command("purge")
+@click.argument("key")
+@_prefix_option
+def _purge(options: Options, key: str, is_prefix: bool) -> None:
+    """Remove the recorded versions of KEY. The key itself stays.
+
+    "dkv export --at" then no longer knows the key's past. Backups, and for a while the nodes' logs, still hold the
+    purged values.
+
+    \b
+    Examples:
+      dkv history purge config/db-password
+      dkv history purge config/ --prefix
+    """
+    with options.changing() as client:
+        count = client.purge_history(key, prefix=is_prefix, timeout=options.change_timeout)
+    options.say(f"ok, purged {counted(count, 'version')} of {_named(key, is_prefix)}", {"purged": count})

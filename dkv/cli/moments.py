@@ -1,0 +1,27 @@
+"""Points in time on the command line. A time without a zone is local, and a printed time always shows its zone."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from typing import Any
+
+import click
+
+from dkv.notation import MOMENTS, moment_in, quoted
+
+
+class Moment(click.ParamType[datetime]):
+    """An age such as ``10m``, or a time in ISO 8601."""
+
+    name = "time"
+
+    def convert(self, value: Any, parameter: click.Parameter | None, context: click.Context | None) -> datetime:
+        moment = moment_in(str(value), datetime.now(UTC))
+        if moment is None:
+            self.fail(f"{quoted(value)} is not {MOMENTS}.", parameter, context)
+        return moment.astimezone(UTC)
+
+
+def local_text(moment: datetime) -> str:
+    """Format a time in the local zone. It has microseconds, so that it selects one change."""
+    return moment.astimezone().isoformat(timespec="microseconds")

@@ -1,0 +1,143 @@
+"""Computes the keys as they were at an earlier time, by undoing their recorded changes. Does no I/O.
+
+A change's time is taken before it commits, by the clock of the node that received it. So times need not follow the
+order of the commits, and undoing just the changes after some time could give a state that never existed. Therefore each
+change that is undone takes others with it:
+
+- the later changes of its key;
+- the rest of its batch, which has the same time;
+- if the cluster was not sharded, all changes with the same or a greater revision.
+
+The inputs must be read in this order: a first listing of the changes, a snapshot of the keys, and a second listing. A
+change that is in the first listing is in the snapshot. Any other may or may not be, so it is undone. The second listing
+has the whole batch of each change that is in the snapshot.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from datetime import datetime
+from itertools import pairwise
+from operator import attrgetter
+from typing import NamedTuple
+
+from dkv.client.requests.scans import Item
+from dkv.protocol.changes import Change, PurgedKeys
+
+_Place = tuple[str, int, int]
+"""Identifies a change by its key, its revision and its number. A key's places sort in the order of its changes."""
+
+
+class Listed(NamedTuple):
+    """One listing of a prefix's history. The ``purges`` are those of its last page."""
+
+    changes: Sequence[Change]
+    purges: Sequence[PurgedKeys]
+
+
+class Past(NamedTuple):
+    """The ``items`` as they were just before ``moment``, which is earlier than requested if times were out of order.
+
+    ``unknown`` names the keys whose past is unknown, and purged prefixes with a final ``*``. They are in ``items`` as
+    they are now. ``undone`` is the number of changes that were undone.
+    """
+
+    items: list[Item]
+    unknown: list[str]
+    undone: int
+    moment: datetime
+
+
+class _Cut(NamedTuple):
+    """The changes to undo, and the earliest time and revision among them."""
+
+    places: set[_Place]
+    time: datetime
+    revision: float
+
+
+def state_at(at: datetime, now: datetime, first: Listed, snapshot: Iterable[Item], second: Listed) -> Past:
+    """Return the keys as they were just before ``at``. Only the ``second`` listing needs values."""
+    settled = set(map(_place, first.changes))
+    by_key: dict[str, list[Change]] = defaultdict(list)
+    for change in sorted(second.changes, key=_place):
+        by_key[change.key].append(change)
+    cut = _cut([each for each in second.changes if each.time >= at or _place(each) not in settled], at, by_key)
+    purged = [each for each in second.purges if each not in first.purges or _is_after(each, cut)]
+    purged_keys = {each.key for each in purged if not each.prefix}
+    purged_prefixes = tuple(each.key for each in purged if each.prefix)
+    unknown = purged_keys | {f"{prefix}*" for prefix in purged_prefixes}
+    items = {item.key: item for item in snapshot}
+    undone = 0
+    for key, chain in by_key.items():
+        if key in purged_keys or key.startswith(purged_prefixes):
+            continue
+        if _lacks_needed_change(chain, cut, settled):
+            unknown.add(key)
+        elif later := [each for each in chain if _place(each) in cut.places]:
+            undone += len(later)
+            items.pop(key, None)
+            if (item := _item_before(later[0], now)) is not None:
+                items[key] = item
+    return Past([items[key] for key in sorted(items)], sorted(unknown), undone, cut.time)
+
+
+def _place(change: Change) -> _Place:
+    return change.key, change.revision, change.number
+
+
+def _cut(waiting: list[Change], at: datetime, by_key: dict[str, list[Change]]) -> _Cut:
+    """Find all changes that must be undone together with those in ``waiting``."""
+    following = {_place(each): after for chain in by_key.values() for each, after in pairwise(chain)}
+    by_revision = sorted([each for chain in by_key.values() for each in chain], key=attrgetter("revision"))
+    by_time: dict[datetime, list[Change]] = defaultdict(list)
+    for change in by_revision:
+        by_time[change.time].append(change)
+    places: set[_Place] = set()
+    time = at
+    revision = math.inf
+    while waiting:
+        change = waiting.pop()
+        place = _place(change)
+        if place in places:
+            continue
+        places.add(place)
+        time = min(time, change.time)
+        if not change.sharded:
+            revision = min(revision, change.revision)
+        if place in following:
+            waiting.append(following[place])
+        waiting += by_time.pop(change.time, [])
+        while by_revision and by_revision[-1].revision >= revision:
+            waiting.append(by_revision.pop())
+    return _Cut(places, time, revision)
+
+
+def _is_after(purge: PurgedKeys, cut: _Cut) -> bool:
+    return purge.time is None or purge.time >= cut.time or purge.revision >= cut.revision
+
+
+def _lacks_needed_change(chain: list[Change], cut: _Cut, settled: set[_Place]) -> bool:
+    """Whether a change of this key is no longer stored, although it might have to be undone."""
+    numbers = {each.number for each in chain}
+    for change in chain:
+        earlier = change.earlier
+        if earlier is None or change.number - 1 in numbers:
+            continue
+        is_settled = _place(change) in settled or (change.key, earlier.revision, change.number - 1) in settled
+        if earlier.time >= cut.time or earlier.revision >= cut.revision or not is_settled:
+            return True
+    return False
+
+
+def _item_before(change: Change, now: datetime) -> Item | None:
+    """The key as it was before the change, or None if it did not exist, or would have expired by ``now``."""
+    old = change.old
+    if old is None:
+        return None
+    if old.ttl is None:
+        return Item(change.key, old.value, old.revision, None)
+    left_s = round(old.ttl - max(0.0, (now - change.time).total_seconds()), 3)
+    return Item(change.key, old.value, old.revision, left_s) if left_s > 0 else None

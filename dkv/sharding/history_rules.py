@@ -1,0 +1,162 @@
+"""Turns the history of a prefix on and off, and purges it, in a sharded or an unsharded cluster.
+
+Invariant: the rules (``dkv.kv.versions.rules``) never claim more history than is stored, at whichever step an
+operation ends. So a new rule gets its start time last, and a purge is announced first. Each operation may be repeated,
+which completes it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Final, NamedTuple
+
+from dkv.directory import name_in
+from dkv.errors import Busy, MembershipRefused, Outcome
+from dkv.kv import features
+from dkv.kv.commands import Code, Command, Op
+from dkv.kv.deletions import DELETIONS_MAX
+from dkv.kv.versions import names, rules
+from dkv.kv.versions.rules import Purge, Rule, Rules, Subject
+from dkv.protocol.levels import Level
+from dkv.protocol.progress import steps
+from dkv.sharding.routing import ATTEMPT_S
+from dkv.sharding.wiring import Sharding
+from dkv.store.contract import Keys, Scan
+
+ATTEMPTS_MAX: Final = 20
+"""How often a change of the rules is tried while other admins change them too. One of them wins each attempt."""
+
+RETRY_AFTER_S: Final = 1.0
+
+RaiseLevel = Callable[[int, str, float], Awaitable[bool]]
+"""The type of ``Membership.raise_level``."""
+
+
+class Kept(NamedTuple):
+    """The result of turning a history on: its rule, and whether the cluster's feature level was raised for it."""
+
+    rule: Rule
+    has_raised_level: bool
+
+
+def names_of(subject: Subject) -> str:
+    """The beginning of the names of the subject's versions."""
+    return names.under(subject.key) if subject.is_prefix else names.stem_of(subject.key)
+
+
+class HistoryRules:
+    """Changes the rules. All methods must be called at the leader of the home group (group 1)."""
+
+    def __init__(self, sharding: Sharding, raise_level: RaiseLevel) -> None:
+        self._sharding = sharding
+        self._routing = sharding.routing
+        self._home = sharding.routing.home.store
+        self._raise_level = raise_level
+
+    @property
+    def _is_sharded(self) -> bool:
+        return self._home.machine.shard is not None
+
+    @property
+    def _keys(self) -> Keys:
+        return self._sharding.store if self._is_sharded else self._home
+
+    def _now_us(self) -> int:
+        return 1000 * self._sharding.wall_ms()
+
+    async def keep(self, prefix: str, keep_ms: int, deadline: float) -> Kept:
+        """Record the changes under ``prefix`` from now on, or change how long they are kept."""
+        wanted = (await self._read(deadline)).with_retention(prefix, keep_ms)
+        if wanted.by_prefix[prefix].since_us is None:
+            await self._require_all_members(deadline)
+        with steps() as progress:
+            has_raised_level = await self._raise_level(features.KEPT_HISTORY, "History", deadline)
+            progress.took_effect("Changes may be recorded already; repeat the request to make the history complete.")
+            stored = await self._update(lambda old: old.with_retention(prefix, keep_ms), deadline)
+            if stored.by_prefix[prefix].since_us is None:
+                await self._wait_until_all_record(prefix, deadline)
+                since_us = self._now_us()
+                stored = await self._update(lambda old: _begun(old, prefix, keep_ms, since_us), deadline)
+        return Kept(stored.by_prefix[prefix], has_raised_level)
+
+    async def _wait_until_all_record(self, prefix: str, deadline: float) -> None:
+        """Wait until every leader knows the rule, and all writes that it has accepted without it have ended.
+
+        A strong scan does the latter: it goes through each group's log, and waits for prepared transactions.
+        """
+        await self._require_all_members(deadline)
+        await self._keys.scan(Scan(prefix, "", 1, True, False, None, Level.STRONG), deadline=deadline)
+
+    async def _require_all_members(self, deadline: float) -> None:
+        """In a sharded cluster any member may lead a group, so each must confirm that it has the newest rules."""
+        if not self._is_sharded:
+            return
+        silent = await self._sharding.revocation.not_caught_up(min(deadline, self._routing.clock.now() + ATTEMPT_S))
+        if silent:
+            raise MembershipRefused(
+                f"Every member of a sharded cluster must learn a rule, and {', '.join(map(name_in, silent))} did not "
+                "answer. Nothing was changed; try again when all members are up.",
+                outcome=Outcome.NOT_APPLIED,
+            )
+
+    async def stop(self, prefix: str, deadline: float) -> bool:
+        """Record no more changes under ``prefix``. Return whether it was kept."""
+        if prefix not in (await self._read(deadline)).by_prefix:
+            return False
+        await self._update(lambda old: old.without_rule(prefix), deadline)
+        return True
+
+    async def purge(self, subject: Subject, deadline: float) -> int:
+        """Remove the subject's versions, and return their number."""
+        if not await self._needs_purge(subject, deadline):
+            return 0
+        with steps() as progress:
+            await self._note_purge(Purge(subject), deadline)
+            progress.took_effect("The past of these keys counts as unknown; repeat the request to finish the purge.")
+            (result,) = await self._keys.write([Command(Op.DELETE_PREFIX, names_of(subject))], deadline=deadline)
+            if result.code is Code.BUSY:
+                text = f"{DELETIONS_MAX} deleted prefixes are still being cleared away."
+                raise Busy(text, retry_after_s=RETRY_AFTER_S)
+            ended_us = self._now_us() + 1000  # The clock's time is rounded down to milliseconds.
+            revision = 0 if self._is_sharded else self._home.applied_index
+            await self._note_purge(Purge(subject, ended_us, revision), deadline)
+        return int(result.value)
+
+    async def _needs_purge(self, subject: Subject, deadline: float) -> bool:
+        """Whether the subject has versions, or an unfinished purge. So a mistyped key does not become unknown."""
+        purges = (await self._read(deadline)).purges
+        if any(each.time_us is None and subject.covers(each.subject) for each in purges):
+            return True
+        scan = Scan(names_of(subject), "", 1, True, False, None, Level.LINEARIZABLE, of_versions=True)
+        page = (await self._keys.scan(scan, deadline=deadline)).page
+        return bool(page.rows) or page.last is not None
+
+    async def _note_purge(self, purge: Purge, deadline: float) -> None:
+        await self._update(lambda old: old.with_purge(purge, self._now_us()), deadline)
+
+    async def _read(self, deadline: float) -> Rules:
+        await self._routing.confirm(deadline)
+        return rules.rules_in(self._home.system())
+
+    async def _update(self, change: Callable[[Rules], Rules], deadline: float) -> Rules:
+        for _ in range(ATTEMPTS_MAX):
+            changed = change(await self._read(deadline))
+            row = self._home.system().get(rules.KEY)
+            command = Command(Op.SET, rules.KEY, rules.encode(changed), cas=0 if row is None else row.revision)
+            (result,) = await self._keys.write([command], deadline=deadline)
+            if result.code is Code.OK:
+                return changed
+        raise _changed_meanwhile()
+
+
+def _begun(old: Rules, prefix: str, keep_ms: int, since_us: int) -> Rules:
+    """Give a rule its start time, unless another request has done that, or has changed the rule."""
+    rule = old.by_prefix.get(prefix)
+    if rule is None or rule.keep_ms != keep_ms:
+        raise _changed_meanwhile()
+    return old.with_rule(prefix, Rule(keep_ms, rule.since_us or since_us))
+
+
+def _changed_meanwhile() -> Busy:
+    text = "Another admin is changing the rules of the history. Nothing was changed; try again."
+    return Busy(text, retry_after_s=RETRY_AFTER_S)

@@ -1,0 +1,85 @@
+"""The quota on the memory that the history of kept keys takes (``dkv.kv.versions``).
+
+Versions may take a share of the memory that the keys leave free. So when they reach their limit, other keys still have
+room. As with ``quota``, every node computes it, and only a leader enforces it.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dkv.errors import NoSpace
+from dkv.kv.commands import Command, Op, note_of
+from dkv.kv.properties import GROWING
+from dkv.kv.sharded.entries import prepared_by
+from dkv.kv.state_machine import KeyValue
+from dkv.kv.transactions import commands_in
+from dkv.kv.versions.notes import retention_ms
+from dkv.notation import quoted
+from dkv.runtime.memory import format_size
+
+SHARE: Final = 1 / 3
+"""The part of the memory that keys and locks leave free which versions may take."""
+
+WARNING_SHARE: Final = 0.7
+"""The part of their limit from which versions are reported as a health problem, so that an operator can act in time."""
+
+RESUME_SHARE: Final = 0.95
+"""Kept keys can be set again once the versions fall below this part of their limit, so that the state does not flap."""
+
+VERSION_OVERHEAD_BYTES: Final = 450
+"""Python's overhead for a version, besides its encoded row. It includes the item in the index of expiries."""
+
+
+def estimate_versions_bytes(machine: KeyValue) -> int:
+    return machine.versions_bytes + VERSION_OVERHEAD_BYTES * machine.versions_count
+
+
+def sets_kept_key(command: Command, machine: KeyValue) -> bool:
+    """Whether the command may set or increment a kept key, and is not a retry of one that has run."""
+    if command.op is Op.SHARD:
+        return any(sets_kept_key(each, machine) for each in prepared_by(command))
+    note = note_of(command)
+    if note is None or machine.has_answered(command):
+        return False
+    parts = commands_in(command) if command.op is Op.TXN else (command,)
+    return any(each.op in GROWING and retention_ms(note, each.key) for each in parts)
+
+
+class VersionsQuota:
+    """Tracks the versions' memory against their limit, as of the last update."""
+
+    __slots__ = ("is_full", "largest", "limit_bytes", "used_bytes")
+
+    def __init__(self) -> None:
+        self.used_bytes = 0
+        self.limit_bytes = 0
+        self.is_full = False
+        self.largest = ""
+        """The kept prefix with the most versions, or "" if prefixes that are no longer kept have more.
+
+        It is up to date only while ``is_nearly_full``.
+        """
+
+    def follow(self, used_bytes: int, free_bytes: int) -> None:
+        """Update the versions' memory. ``free_bytes`` is what the store would have left without any versions."""
+        self.used_bytes = used_bytes
+        self.limit_bytes = max(0, int(SHARE * free_bytes))
+        self.is_full = used_bytes > self.limit_bytes * (RESUME_SHARE if self.is_full else 1.0)
+
+    @property
+    def is_nearly_full(self) -> bool:
+        return self.used_bytes > self.limit_bytes * WARNING_SHARE
+
+    def describe(self) -> str:
+        """A clause on the memory in use, and on the prefix with the most versions."""
+        use = f"{format_size(self.used_bytes)} of the {format_size(self.limit_bytes)} that it may use"
+        owner = f"{quoted(self.largest)} has" if self.largest else "prefixes whose history is off have"
+        return f"it takes {use}, and {owner} the most versions"
+
+    def refusal(self) -> NoSpace:
+        return NoSpace(
+            f"The history of kept keys is full: {self.describe()}. Nothing was changed. Remove versions with dkv "
+            "history purge, or stop recording with dkv history off.",
+            retryable=False,
+        )
