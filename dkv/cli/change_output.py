@@ -27,6 +27,7 @@ CONTEXT_CHARS: Final = 8
 _INDENT: Final = "  "
 _ARROW: Final = " -> "
 _CUT: Final = "..."
+_VALUES_WIDTH_MIN: Final = 2 * (len(_INDENT) + PART_WIDTH_MIN) + len(_ARROW)
 
 
 def print_changes(changes: Sequence[Change], total: int, *, may_shorten: bool) -> None:
@@ -43,7 +44,7 @@ def lines_of(changes: Sequence[Change], total: int, width: int, *, is_short: boo
         requests = requests[:REQUESTS_SHOWN]
     shown = [request[:KEYS_SHOWN] if is_short else request for request in requests]
     longest = max(_width(visible(change.key)) for request in shown for change in request)
-    key_width = min(longest, max(PART_WIDTH_MIN, width // 2))
+    key_width = min(longest, max(PART_WIDTH_MIN, min(width // 2, width - _VALUES_WIDTH_MIN)))
     for request, listed in zip(requests, shown, strict=True):
         yield _fitted(_heading(request), width)
         for change in listed:

@@ -6,7 +6,9 @@ change that is undone takes others with it:
 
 - the later changes of its key;
 - the rest of its batch, which has the same time;
-- if the cluster was not sharded, all changes with the same or a greater revision.
+- the changes that its Raft group made with it or after it, which have the same ``sequence``.
+
+So only changes of different groups that none of this connects are left in the order of their times.
 
 The inputs must be read in this order: a first listing of the changes, a snapshot of the keys, and a second listing. A
 change that is in the first listing is in the snapshot. Any other may or may not be, so it is undone. The second listing
@@ -21,10 +23,13 @@ from collections.abc import Iterable, Sequence
 from datetime import datetime
 from itertools import pairwise
 from operator import attrgetter
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from dkv.client.requests.scans import Item
 from dkv.protocol.changes import Change, PurgedKeys
+
+UNSHARDED: Final = 0
+"""The ``sequence`` of the changes in an unsharded cluster."""
 
 _Place = tuple[str, int, int]
 """Identifies a change by its key, its revision and its number. A key's places sort in the order of its changes."""
@@ -51,11 +56,11 @@ class Past(NamedTuple):
 
 
 class _Cut(NamedTuple):
-    """The changes to undo, and the earliest time and revision among them."""
+    """The changes to undo, and the earliest time among them. ``revisions`` has the lowest of each sequence."""
 
     places: set[_Place]
     time: datetime
-    revision: float
+    revisions: defaultdict[int, float]
 
 
 def state_at(at: datetime, now: datetime, first: Listed, snapshot: Iterable[Item], second: Listed) -> Past:
@@ -91,13 +96,14 @@ def _place(change: Change) -> _Place:
 def _cut(waiting: list[Change], at: datetime, by_key: dict[str, list[Change]]) -> _Cut:
     """Find all changes that must be undone together with those in ``waiting``."""
     following = {_place(each): after for chain in by_key.values() for each, after in pairwise(chain)}
-    by_revision = sorted([each for chain in by_key.values() for each in chain], key=attrgetter("revision"))
+    by_sequence: dict[int, list[Change]] = defaultdict(list)
     by_time: dict[datetime, list[Change]] = defaultdict(list)
-    for change in by_revision:
+    for change in sorted([each for chain in by_key.values() for each in chain], key=attrgetter("revision")):
+        by_sequence[change.sequence].append(change)
         by_time[change.time].append(change)
     places: set[_Place] = set()
     time = at
-    revision = math.inf
+    revisions = defaultdict[int, float](lambda: math.inf)
     while waiting:
         change = waiting.pop()
         place = _place(change)
@@ -105,18 +111,18 @@ def _cut(waiting: list[Change], at: datetime, by_key: dict[str, list[Change]]) -
             continue
         places.add(place)
         time = min(time, change.time)
-        if not change.sharded:
-            revision = min(revision, change.revision)
+        revisions[change.sequence] = min(revisions[change.sequence], change.revision)
         if place in following:
             waiting.append(following[place])
         waiting += by_time.pop(change.time, [])
-        while by_revision and by_revision[-1].revision >= revision:
-            waiting.append(by_revision.pop())
-    return _Cut(places, time, revision)
+        sequence = by_sequence[change.sequence]
+        while sequence and sequence[-1].revision >= change.revision:
+            waiting.append(sequence.pop())
+    return _Cut(places, time, revisions)
 
 
 def _is_after(purge: PurgedKeys, cut: _Cut) -> bool:
-    return purge.time is None or purge.time >= cut.time or purge.revision >= cut.revision
+    return purge.time is None or purge.time >= cut.time or purge.revision >= cut.revisions[UNSHARDED]
 
 
 def _lacks_needed_change(chain: list[Change], cut: _Cut, settled: set[_Place]) -> bool:
@@ -127,7 +133,7 @@ def _lacks_needed_change(chain: list[Change], cut: _Cut, settled: set[_Place]) -
         if earlier is None or change.number - 1 in numbers:
             continue
         is_settled = _place(change) in settled or (change.key, earlier.revision, change.number - 1) in settled
-        if earlier.time >= cut.time or earlier.revision >= cut.revision or not is_settled:
+        if earlier.time >= cut.time or earlier.revision >= cut.revisions[change.sequence] or not is_settled:
             return True
     return False
 

@@ -299,7 +299,8 @@ class KeyValue:
             return self.execute(command) if command.id and self.has_answered(command) else refusal
         before = {key: get(key) for key in recording.keys_at_risk(command, note, rows)}
         result = self.execute(command)
-        recorder = recording.Recorder(note, rows, get, self.revision, self.clock_ms, self.shard is not None)
+        sequence = 0 if self.shard is None else self.shard.migration.ownership.owned.find(1)
+        recorder = recording.Recorder(note, rows, get, self.revision, self.clock_ms, sequence)
         for key, old in before.items():
             new = get(key)
             if recording.is_change(old, new):

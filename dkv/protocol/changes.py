@@ -51,8 +51,8 @@ class Change(msgspec.Struct, frozen=True):
     """One change of a kept key.
 
     ``old`` is absent for a new key, and ``new`` after a deletion. All changes of one batch, transaction or prefix
-    deletion have the same ``time``. ``number`` counts the key's changes from 0. If ``sharded`` is true, ``revision``
-    can be compared only with revisions of the same key.
+    deletion have the same ``time``. ``number`` counts the key's changes from 0. Changes of the same key, and
+    changes with the same ``sequence``, were committed in the order of their revisions.
     """
 
     key: str
@@ -63,7 +63,7 @@ class Change(msgspec.Struct, frozen=True):
     new: ChangedValue | None
     revision: int
     number: int
-    sharded: bool
+    sequence: int
     earlier: EarlierChanges | None
 
 

@@ -17,6 +17,7 @@ from dkv_harness.faults.world import World
 
 from dkv.client import AsyncClient, DkvError, Retry
 from dkv.errors import NoSpace
+from dkv.store.versions_quota import SHARE
 from tests.alerts.node import DISAGREE, FILES_MAX, STATE_BYTES_MAX
 from tests.alerts.trial import FIRING_S, POLL_S, Stage, Trial
 from tests.pki import Pki
@@ -77,6 +78,17 @@ async def filled(stage: Stage, percent: int) -> AsyncIterator[None]:
                 await client.set(f"ballast/{number}", "v" * (STATE_BYTES_MAX // 100))
         yield
         await client.delete_prefix("ballast/")
+
+
+@asynccontextmanager
+async def filled_history(stage: Stage, percent: int) -> AsyncIterator[None]:
+    async with stage.system.session(stage.system.nodes, PATIENCE_S) as client:
+        await client.keep_history("ballast/", 3600)
+        with suppress(NoSpace):
+            for _ in range(percent // 2):
+                await client.set("ballast/key", "v" * int(STATE_BYTES_MAX * SHARE / 50))
+        yield
+        await client.purge_history("ballast/key")
 
 
 @asynccontextmanager
@@ -230,6 +242,18 @@ TRIALS = {
     ),
     "full": Trial(
         "values fill the store", {"DkvMemoryFull", "DkvRequestsFail"}, planned("ballast"), mistake(filled, percent=101)
+    ),
+    "history-nearly-full": Trial(
+        "versions fill 80 % of their memory",
+        {"DkvHistoryNearlyFull"},
+        planned("ballast"),
+        mistake(filled_history, percent=80),
+    ),
+    "history-full": Trial(
+        "versions fill their memory",
+        {"DkvHistoryFull", "DkvRequestsFail"},
+        planned("ballast"),
+        mistake(filled_history, percent=110),
     ),
     "expiry": Trial(
         "a certificate has 20 s left",

@@ -20,6 +20,8 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
+import msgspec
+
 from dkv.client import Client, Delete, Set
 from dkv.kv.features import LATEST
 from dkv.slots import slot_of
@@ -172,6 +174,13 @@ def found(client: Client) -> dict[str, list[object]]:
     }
 
 
+def history(client: Client) -> list[Any]:
+    """The recorded changes of all keys, and the kept prefixes, as JSON."""
+    return json.loads(
+        msgspec.json.encode([client.changes("", prefix=True), [r.prefix for r in client.history_rules()]])
+    )
+
+
 def main() -> None:
     is_sharded = asks_for_groups()
     with tempfile.TemporaryDirectory() as folder, node(Path(folder), ("-c", FORGETFUL)) as (rest, process):
@@ -179,18 +188,23 @@ def main() -> None:
             tokens = {"early": take(client, "early"), "revoked early": take(client, "revoked early")}
             client.unlock("revoked early")
             batches = [forgotten_batch(rest), marked_batch(rest, "early batch"), *stamped_writes(rest)]
+            for prefix in ("early/", "late/"):
+                client.keep_history(prefix, keep=3_000_000_000)
             (fill_groups if is_sharded else fill)(client)
+            assert client.purge_history("late/gone/1", prefix=True)
             tokens |= {name: take(client, name) for name in ("late", "revoked late")}
             client.unlock("revoked late")
             batches.append(marked_batch(rest, "late batch"))
-            status, want = client.status(), found(client)
+            status, want, changes = client.status(), found(client), history(client)
         assert 0 < status["checkpoint_index"] < status["applied_index"], status
         process.kill()
         process.wait()
         KEPT.mkdir(exist_ok=True)
         with tarfile.open(NEWEST_SHARDED if is_sharded else NEWEST, "w:xz") as archive:
             archive.add(Path(folder, "n1"), "n1", filter=without_owner)
-            data = json.dumps({"keys": want, "locks": tokens, "batches": batches}, indent=1).encode()
+            data = json.dumps(
+                {"keys": want, "locks": tokens, "batches": batches, "history": changes}, indent=1
+            ).encode()
             about = tarfile.TarInfo("want.json")
             about.size = len(data)
             archive.addfile(about, io.BytesIO(data))

@@ -553,7 +553,7 @@ _CHANGE: Final = {
     "new": {"val": "off", "revision": 52},
     "revision": 52,
     "number": 0,
-    "sharded": False,
+    "sequence": 0,
     "earlier": None,
 }
 

@@ -254,5 +254,5 @@ def _change(key: str, version: Version, *, has_values: bool) -> Change:
     earlier = EarlierChanges(_time(version.earlier_us), version.earlier_revision) if version.number else None
     time = _time(version.time_us)
     return Change(
-        key, time, version.author, kind, old, new, version.revision, version.number, version.is_sharded, earlier
+        key, time, version.author, kind, old, new, version.revision, version.number, version.sequence, earlier
     )

@@ -94,15 +94,15 @@ def _is_same_write(old: Row, new: Row) -> bool:
 class Recorder:
     """Stores the versions of one command. ``revision`` and ``clock_ms`` are those of its log entry."""
 
-    __slots__ = ("_clock_ms", "_get", "_is_sharded", "_note", "_revision", "_rows", "changed")
+    __slots__ = ("_clock_ms", "_get", "_note", "_revision", "_rows", "_sequence", "changed")
 
-    def __init__(self, note: Note, rows: Rows, get: Get, revision: int, clock_ms: int, is_sharded: bool) -> None:
+    def __init__(self, note: Note, rows: Rows, get: Get, revision: int, clock_ms: int, sequence: int) -> None:
         self._note = note
         self._rows = rows
         self._get = get
         self._revision = revision
         self._clock_ms = clock_ms
-        self._is_sharded = is_sharded
+        self._sequence = sequence
         self.changed: list[str] = []
         """The names of the rows that were written or removed."""
 
@@ -135,7 +135,7 @@ class Recorder:
             earlier_us,
             earlier_revision,
             self._note.author,
-            self._is_sharded,
+            self._sequence,
             old is not None and new is not None and _is_same_write(old, new),
             None if old is None else Row(old.value, old.revision, self._left_ms(old)),
             None if new is None else new.value[:NEW_LENGTH_MAX],

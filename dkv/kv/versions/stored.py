@@ -29,12 +29,14 @@ class Version(Position, frozen=True):
     """One change of a key.
 
     ``old`` is the whole row that was replaced, with the time to live that was left as its ``expires_ms``. ``new`` is
-    the beginning of the new value, or None after a deletion. ``is_sharded`` says that the change was made in one of
-    several Raft groups, whose revisions cannot be compared.
+    the beginning of the new value, or None after a deletion.
+
+    ``sequence`` is the lowest slot that the key's Raft group owned, and so 0 in an unsharded cluster. Revisions only
+    grow when a slot moves. So the revisions of changes with the same ``sequence`` give the order of their commits.
     """
 
     author: str
-    is_sharded: bool
+    sequence: int
     is_renewal: bool
     old: Row | None
     new: Any

@@ -66,7 +66,7 @@ async def test_cluster_management_routes_require_an_admin_token(start_edge):
         assert await places_with(403, edge, Authorization=f"bearer {made.body['token']}") == {
             *("POST /join", "POST /leave", "POST /leader", "DELETE /nodes/{name}", "GET /v1/backup"),
             *("PATCH /v1/shards", "POST /v1/shards/moves", "POST /v1/unlock/{lock}"),
-            *(place for place in OPERATIONS if "/v1/tokens" in place),
+            *(place for place in OPERATIONS if "/v1/tokens" in place or "/v1/history/" in place),
         }
 
 

@@ -156,7 +156,7 @@ class Clients:
         if request.mark is not None:
             commands = [replace(command, id=MarkedId(command.id, request.mark)) for command in commands]
         try:
-            results = await self._ask(lambda at, deadline: at.keys.write(commands, deadline=deadline))
+            results = await self._ask(partial(_write, commands))
         except DkvError as error:
             self._world.tell(request, "→", repr(error), error.outcome)
             request.attempts -= error.outcome is Outcome.NOT_APPLIED
@@ -267,6 +267,11 @@ class Clients:
                 return
             scan, left = replace(scan, token=reply.next), left[len(covered) :]
             await asyncio.sleep(rng.random() * 0.3)
+
+
+async def _write(commands: Sequence[Command], at: Process, deadline: float) -> list[Result]:
+    noted = at.keys.retentions().noted(commands, "a client", 1000 * at.sharding.wall_ms())
+    return await at.keys.write(noted, deadline=deadline)
 
 
 async def _page(scan: Scan, at: Process, deadline: float) -> ScanReply:

@@ -16,11 +16,13 @@ from dkv.kv.idempotency import IdempotencyTable, _Queue
 from dkv.kv.sharded import migration, votes
 from dkv.kv.sharded.migration import Migration
 from dkv.kv.sharded.state import Shard
+from dkv.kv.state_machine import KeyValue
 from dkv.placement import planner, replicas, slots
 from dkv.sharding.reconciler import LeaderDuties, Reconciler
 from dkv.sharding.snapshot_reads import SnapshotReads
 from dkv.sharding.two_phase_commit import Coordinator
 from dkv.slots import HOME
+from dkv.store.kept import KeptPrefixes
 from dkv.watch.merge import Merge
 from tests.sim.shards.rules import Broken, Rule
 from tests.sim.shards.storage import Storage
@@ -39,7 +41,7 @@ class Mutant:
     ) -> None:
         self.rule, self.name, self._function, self._old, self._new = rule, name, function, old, new
         self._fixed = BUSY | {"kinds": tuple(kinds.split()), "is_watched": False, "ids_max": None}
-        self._fixed |= {"has_transient_ids": False} | fixed
+        self._fixed |= {"has_transient_ids": False, "keeps_history": False} | fixed
 
     @contextmanager
     def applied(self) -> Iterator[None]:
@@ -82,6 +84,14 @@ MUTANTS = (
            Shard.close, "self.migration.note(changed)", "pass", "single"),
     Mutant(Rule.DURABLE, "deletions during a move stay behind",
            Migration._take_copy, "self._rows.disown(key)", "pass", "single", delay_s=0.02),
+    Mutant(Rule.DURABLE, "versions written during a move stay behind",
+           KeyValue._execute_noted, "self.shard.migration.note(recorder.changed)", "pass", "single",
+           keeps_history=True),
+    Mutant(Rule.DURABLE, "a transaction over several groups loses its note",
+           votes._noted_transaction, "note is None", "True", "transaction", keeps_history=True),
+    Mutant(Rule.DURABLE, "a leader accepts a write that was noted by older rules",
+           KeptPrefixes.check, "not retentions.prefixes", "True", "batch transaction", keeps_history=True,
+           delay_s=0.02, bursts_per_s=60.0),
     Mutant(Rule.DURABLE, "only home's log is flushed",
            Storage.commit, "self.disks.values()", f"[self.disks[{HOME}]]"),
     Mutant(Rule.FRESH, "revisions are not lifted when slots arrive",

@@ -53,6 +53,7 @@ class Profile:
     """Of a table of ids so small that it overflows. Calls then carry marks, and batches have numbered ids."""
     has_transient_ids: bool = False
     """With ``ids_max``: the ids are of the kind that a forwarding node makes."""
+    keeps_history: bool = False
 
     @classmethod
     def draw(cls, rng: random.Random) -> Profile:

@@ -23,7 +23,7 @@ EXERCISED = (
     "joins, leaves, keys expired, keys moved with a time to live, majorities on disk, pages, replicas closed, "
     "states loaded within a move, states loaded within a transaction, transactions committed, transactions given up, "
     "transactions resolved with keys held, marks expired before their write, marks expired after their write, "
-    "runs of ids moved, commits in a thread"
+    "runs of ids moved, commits in a thread, versions checked"
 )
 LATE_SEEDS = {
     "the marks of a batch are judged after its commit": 27,

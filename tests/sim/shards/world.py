@@ -25,6 +25,7 @@ from tests.sim.shards import peace
 from tests.sim.shards.clients import Clients, keys_of
 from tests.sim.shards.damages import Damages
 from tests.sim.shards.gossip import Gossip
+from tests.sim.shards.kept import Kept
 from tests.sim.shards.links import Links
 from tests.sim.shards.loop import Loop
 from tests.sim.shards.misfortunes import Misfortunes
@@ -52,6 +53,8 @@ class World:
         self.commits_in_thread = seed % 4 in (1, 2)
         self.profile = replace(self._draw_profile(seed), **fixed)
         self.feature_level = features.MARKED_CALLS if self.profile.ids_max else features.TRANSACTIONS
+        if self.profile.keeps_history:
+            self.feature_level = features.KEPT_HISTORY
         self.founders, self.keys = self._founders(), keys_of(seed % 100)
         self.disks: dict[NodeId, dict[GroupId, Disk]] = {}
         self.small_files: dict[NodeId, MemoryFiles] = defaultdict(MemoryFiles)
@@ -64,13 +67,15 @@ class World:
         self.clients, self.operator = Clients(self), Operator(self)
         self.damages = Damages(self)
         self.gossip = Gossip(self)
+        self.kept = Kept(self)
         self.watches: list[Watch] = []
         self._loop = Loop(self.clock)
         self._failure: BaseException | None = None
 
     def _draw_profile(self, seed: int) -> Profile:
         ids_max = SMALL_TABLES[seed // 3 % len(SMALL_TABLES)] if seed % 3 == 1 else None
-        return replace(Profile.draw(self.rng), ids_max=ids_max, has_transient_ids=seed % 2 == 0)
+        profile = Profile.draw(self.rng)
+        return replace(profile, ids_max=ids_max, has_transient_ids=seed % 2 == 0, keeps_history=seed % 5 == 4)
 
     def _founders(self) -> tuple[NodeId, ...]:
         return NODES[: self.profile.nodes]
@@ -111,6 +116,8 @@ class World:
             self.spawn(watch.run())
         works = (clients.run, operator.move_slots, operator.move_replicas, operator.change_the_cluster)
         tasks = [self.spawn(work()) for work in (*works, *[self.damages.run] * self.profile.damage)]
+        if self.profile.keeps_history:
+            tasks.append(self.spawn(self.kept.turn_on()))
         await asyncio.sleep(self.profile.storm_s)
         self.tell("peace")
         self.is_stormy = False
@@ -127,6 +134,8 @@ class World:
         try:
             await clients.transfer()
             await clients.audit()
+            if self.profile.keeps_history and plot == self._storm:
+                await self.kept.check()
         except DkvError as error:
             raise Broken(Rule.EVEN, f"a settled cluster does not serve: {error!r}") from error
 

@@ -5,8 +5,8 @@ import json
 import pytest
 
 from dkv.client import Client
-from dkv.kv.features import LATEST
-from tests.system.kept_data import KEPT, NEWEST, NEWEST_SHARDED, found, node, post, unpack
+from dkv.kv.features import LATEST, USUAL
+from tests.system.kept_data import KEPT, NEWEST, NEWEST_SHARDED, found, history, node, post, unpack
 from tests.system.processes import eventually
 
 pytestmark = pytest.mark.slow
@@ -24,7 +24,8 @@ def test_data_written_by_earlier_versions_is_complete_before_and_after_migration
             holders = {name: client.lock_state(name).holder for name in want["locks"]}
             assert {name: holder and holder.token for name, holder in holders.items()} == want["locks"]
             assert all(holder.revoked == name.startswith("revoked") for name, holder in holders.items())
-            eventually(lambda: client.status()["feature_level"], LATEST)
+            eventually(lambda: client.status()["feature_level"], LATEST if "history" in want else USUAL)
+            assert history(client) == want.get("history", [[], []])  # From level 8 on.
             for batch in want.get("batches", ()):  # From level 6 on.
                 assert post(rest, batch["body"], batch["headers"])[0] == batch["answer"]
             eventually((tmp_path / "n1" / "journal").exists, True)
