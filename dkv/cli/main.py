@@ -184,7 +184,7 @@ def program() -> None:
     "--trusted-proxies",
     metavar="ADDRESS,...",
     multiple=True,
-    help="IP addresses or networks of load balancers whose X-Forwarded-For header is trusted, for log and history. [none]",
+    help="IP addresses or networks of load balancers whose X-Forwarded-For names the client in log and history. [none]",
 )
 @click.option("--tls-cert", metavar="FILE", help="This node's PEM certificate. Enables HTTPS, and TLS between nodes.")
 @click.option("--tls-key", metavar="FILE", help="The certificate's key.")

@@ -19,8 +19,10 @@ from dkv.kv.versions import names, rules
 from dkv.kv.versions.rules import Purge, Rule, Rules, Subject
 from dkv.protocol.levels import Level
 from dkv.protocol.progress import steps
+from dkv.raft.contracts import NodeId
 from dkv.sharding.routing import ATTEMPT_S
 from dkv.sharding.wiring import Sharding
+from dkv.slots import HOME
 from dkv.store.contract import Keys, Scan
 
 ATTEMPTS_MAX: Final = 20
@@ -68,7 +70,7 @@ class HistoryRules:
         """Record the changes under ``prefix`` from now on, or change how long they are kept."""
         wanted = (await self._read(deadline)).with_retention(prefix, keep_ms)
         if wanted.by_prefix[prefix].since_us is None:
-            await self._require_all_members(deadline)
+            await self._require_possible_leaders(deadline)
         with steps() as progress:
             has_raised_level = await self._raise_level(features.KEPT_HISTORY, "History", deadline)
             progress.took_effect("Changes may be recorded already; repeat the request to make the history complete.")
@@ -77,6 +79,8 @@ class HistoryRules:
                 await self._wait_until_all_record(prefix, deadline)
                 since_us = self._now_us()
                 stored = await self._update(lambda old: _begun(old, prefix, keep_ms, since_us), deadline)
+            else:
+                await self._spread(deadline)
         return Kept(stored.by_prefix[prefix], has_raised_level)
 
     async def _wait_until_all_record(self, prefix: str, deadline: float) -> None:
@@ -84,17 +88,19 @@ class HistoryRules:
 
         A strong scan does the latter: it goes through each group's log, and waits for prepared transactions.
         """
-        await self._require_all_members(deadline)
+        await self._require_possible_leaders(deadline)
         await self._keys.scan(Scan(prefix, "", 1, True, False, None, Level.STRONG), deadline=deadline)
 
-    async def _require_all_members(self, deadline: float) -> None:
-        """In a sharded cluster any member may lead a group, so each must confirm that it has the newest rules."""
-        if not self._is_sharded:
-            return
-        silent = await self._sharding.revocation.not_caught_up(min(deadline, self._routing.clock.now() + ATTEMPT_S))
-        if silent:
+    async def _require_possible_leaders(self, deadline: float) -> None:
+        """Require each node that may lead a group other than home to confirm that it has the newest rules.
+
+        A node that gets a replica later has them too, because it learns of that replica from a later entry of home.
+        """
+        groups = self._routing.table.groups
+        hosts = {node for group, placement in groups.items() if group != HOME for node in placement.hosts}
+        if silent := await self._not_caught_up(sorted(hosts), deadline):
             raise MembershipRefused(
-                f"Every member of a sharded cluster must learn a rule, and {', '.join(map(name_in, silent))} did not "
+                f"Every node with a group's replica must learn a rule, and {', '.join(map(name_in, silent))} did not "
                 "answer. Nothing was changed; try again when all members are up.",
                 outcome=Outcome.NOT_APPLIED,
             )
@@ -104,7 +110,20 @@ class HistoryRules:
         if prefix not in (await self._read(deadline)).by_prefix:
             return False
         await self._update(lambda old: old.without_rule(prefix), deadline)
+        await self._spread(deadline)
         return True
+
+    async def _spread(self, deadline: float) -> None:
+        """Let the members learn the newest rules, so that a write after this request is not kept by the old ones.
+
+        In a sharded cluster, any member may give a write its note. One that is cut off cannot be waited for.
+        """
+        if self._is_sharded:
+            await self._not_caught_up([each.identity for each in self._routing.directory.members()], deadline)
+
+    async def _not_caught_up(self, members: list[NodeId], deadline: float) -> list[NodeId]:
+        until = min(deadline, self._routing.clock.now() + ATTEMPT_S)
+        return await self._sharding.revocation.not_caught_up(members, until)
 
     async def purge(self, subject: Subject, deadline: float) -> int:
         """Remove the subject's versions, and return their number."""
@@ -143,7 +162,7 @@ class HistoryRules:
             changed = change(await self._read(deadline))
             row = self._home.system().get(rules.KEY)
             command = Command(Op.SET, rules.KEY, rules.encode(changed), cas=0 if row is None else row.revision)
-            (result,) = await self._keys.write([command], deadline=deadline)
+            (result,) = await self._home.write([command], deadline=deadline)
             if result.code is Code.OK:
                 return changed
         raise _changed_meanwhile()

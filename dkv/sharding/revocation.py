@@ -10,7 +10,7 @@ store checks this before each request.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from dkv.errors import DkvError, NoLeader
 from dkv.kv.commands import Row
@@ -90,12 +90,11 @@ class Revocation:
         """
         routing = self._routing
         until = routing.clock.now() + self._notice_s + self._gap_s
-        if await self.not_caught_up(until):
+        if await self.not_caught_up([each.identity for each in routing.directory.members()], until):
             await asyncio.sleep(routing.clock.until(until))
 
-    async def not_caught_up(self, until: float) -> list[NodeId]:
+    async def not_caught_up(self, members: Iterable[NodeId], until: float) -> list[NodeId]:
         """Ask each member to apply the latest entries of group 1, and return those that do not confirm it in time."""
         routing = self._routing
-        members = [each.identity for each in routing.directory.members()]
         ends = await outcomes({node: routing.rpc.ask(node, CatchUp(), type(None), until) for node in members})
         return sorted(ends.keys() - successes(ends).keys())

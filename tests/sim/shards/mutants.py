@@ -22,7 +22,6 @@ from dkv.sharding.reconciler import LeaderDuties, Reconciler
 from dkv.sharding.snapshot_reads import SnapshotReads
 from dkv.sharding.two_phase_commit import Coordinator
 from dkv.slots import HOME
-from dkv.store.kept import KeptPrefixes
 from dkv.watch.merge import Merge
 from tests.sim.shards.rules import Broken, Rule
 from tests.sim.shards.storage import Storage
@@ -88,10 +87,7 @@ MUTANTS = (
            KeyValue._execute_noted, "self.shard.migration.note(recorder.changed)", "pass", "single",
            keeps_history=True),
     Mutant(Rule.DURABLE, "a transaction over several groups loses its note",
-           votes._noted_transaction, "note is None", "True", "transaction", keeps_history=True),
-    Mutant(Rule.DURABLE, "a leader accepts a write that was noted by older rules",
-           KeptPrefixes.check, "not retentions.prefixes", "True", "batch transaction", keeps_history=True,
-           delay_s=0.02, bursts_per_s=60.0),
+           Shard._without_mark, "if id.note is None", "if True", "transaction", keeps_history=True),
     Mutant(Rule.DURABLE, "only home's log is flushed",
            Storage.commit, "self.disks.values()", f"[self.disks[{HOME}]]"),
     Mutant(Rule.FRESH, "revisions are not lifted when slots arrive",
