@@ -9,6 +9,7 @@ from tests.zoo.callers import CALLERS
 from tests.zoo.consensus import CONSENSUS
 from tests.zoo.counts import COUNTS
 from tests.zoo.expiries import EXPIRIES
+from tests.zoo.kept_keys import KEPT_KEYS
 from tests.zoo.pipelines import PIPELINES
 from tests.zoo.promises import PROMISES
 from tests.zoo.reported import REPORTED
@@ -21,7 +22,10 @@ from tests.zoo.watches_and_locks import WATCHES_AND_LOCKS
 
 MUTANTS = {
     mutant.name: mutant
-    for mutants in (STORAGE, CONSENSUS, SERVING, WATCHES, PIPELINES, BACKUPS, SHARDS, CALLERS, COUNTS, EXPIRIES)
+    for mutants in (
+        *(STORAGE, CONSENSUS, SERVING, WATCHES, PIPELINES, BACKUPS),
+        *(SHARDS, CALLERS, COUNTS, EXPIRIES, KEPT_KEYS),
+    )
     for mutant in mutants
 }
 

@@ -42,6 +42,8 @@ of leader. That they are met, the zoo's runs say.
 
 REQUESTS = (
     ("PUT", "/v1/kv/k", '"v"'),
+    ("PUT", "/v1/history/rules?prefix=kept/&keep=1h", None),
+    ("PUT", "/v1/kv/kept/k", '"v"'),
     ("GET", "/v1/kv/k", None),
     ("GET", "/v1/kv", None),
     ("GET", "/v1/count", None),
@@ -235,6 +237,20 @@ def test_pipelined_commands_run_out_of_order_only_on_a_node_with_an_injected_bug
     options = ("--nodes", "1", "--time", "4", "--seed", "1", "--faults", "none", "--backups", "0")
     node = shlex.join([*NODE, *which, "serve"])
     code, told = chaos(tmp_path / "run", *options, "--workload", "pipeline", "--node-command", node)
+    assert (code, wrong in told["sentence"]) == (1 if wrong else 0, True), told
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize(
+    ("which", "wrong"), [(("--mutant", "history-omits-deletions"), "key history: kept/"), (("--watch",), "")]
+)
+def test_the_history_of_keys_has_a_gap_only_on_a_node_with_an_injected_bug(
+    which: tuple[str, ...], wrong: str, tmp_path: Path
+) -> None:
+    options = ("--nodes", "1", "--time", "4", "--seed", "1", "--faults", "none", "--backups", "0")
+    node = shlex.join([*NODE, *which, "serve"])
+    code, told = chaos(tmp_path / "run", *options, "--workload", "history", "--node-command", node)
     assert (code, wrong in told["sentence"]) == (1 if wrong else 0, True), told
 
 

@@ -21,9 +21,10 @@ from dkv_harness.experiment.target import Target
 from dkv_harness.faults.fault import UNTIL_SERVED, Fault
 from dkv_harness.faults.kinds.shards import AddGroup
 from dkv_harness.faults.plan.plan import HISTORY_CHANGES, IDLE_FAULTS, ROUGH_EVERY, Plan
-from dkv_harness.faults.plan.workloads import COUNT, OWNERS, PIPELINE, SERVICE, WATCH
+from dkv_harness.faults.plan.workloads import COUNT, HISTORY, OWNERS, PIPELINE, SERVICE, WATCH
 from dkv_harness.history.records import Check, FaultRecord, Phase
 from dkv_harness.workloads.counts import Counts
+from dkv_harness.workloads.kept_keys import KeptKeys
 from dkv_harness.workloads.late_grants import LateGrants
 from dkv_harness.workloads.mirrors import Mirrors
 from dkv_harness.workloads.owners.service.workload import Services
@@ -51,6 +52,8 @@ def side_clients(experiment: Experiment, *, backups: int, flood: str | None) -> 
         clients.append(ShardAudit(target.shards, path, clock, plan.duration_s, has_markers=not plan.has(OWNERS)))
     if target.shards and plan.has(COUNT):
         clients.append(Counts(target.shards, plan, clock))
+    if target.shards and plan.has(HISTORY):
+        clients.append(KeptKeys(target.shards, plan, clock))
     if plan.has(OWNERS):
         owners = _owners(experiment)
         clients.append(owners)

@@ -192,6 +192,9 @@ COUNT = Workload(
     check="counts, lists and waits",
     turn=Turn.BESIDE_SOME,
 )
+HISTORY = Workload(
+    "history", "register, beside writes whose history is kept", check="key history", turn=Turn.BESIDE_REGISTERS
+)
 OWNERS = Workload(
     "owners", "register, beside clients that check the manual's promises", check="owners", turn=Turn.BESIDE_ALL
 )
@@ -203,6 +206,6 @@ WORKLOADS: Mapping[str, Workload] = {
     workload.name: workload
     for workload in (
         *(REGISTER, WRITE, APPEND, SET, COUNTER, INCR, TXN, BANK, LIST_APPEND, STORE),
-        *(WATCH, LOCK, CLIENT, PIPELINE, COUNT, OWNERS, SERVICE),
+        *(WATCH, LOCK, CLIENT, PIPELINE, COUNT, HISTORY, OWNERS, SERVICE),
     )
 }

@@ -1,0 +1,16 @@
+"""Mutants of the history of kept keys, which only the workload ``history`` shows."""
+
+from __future__ import annotations
+
+from dkv.kv.versions import recording
+from tests.zoo.mutant import Mutant, edit
+
+KEPT_KEYS = (
+    Mutant(
+        "history-omits-deletions",
+        "The deletion of a kept key is not recorded: nobody can tell who deleted it, or get its value back.",
+        (edit(recording, "is_change", ("return old is not new", "return new is not None")),),
+        faults="kill",
+        workload="history",
+    ),
+)
