@@ -149,7 +149,12 @@ async def test_documented_query_parameters_match_those_that_the_routes_accept(st
 
 VALUES = {"id": "me", "ttl": "30", "prefix": "x"}
 """For the parameters that some route requires."""
-ASKED = [place for place, about in OPERATIONS.items() if about.parameters and not re.search("watch|wait", place)]
+ONE_OF_SEVERAL = {"GET /v1/history": {"prefix": "y"}}
+"""For the routes that require one of several parameters, which OpenAPI cannot express."""
+ASKED = [
+    place for place, about in OPERATIONS.items() if about.parameters and not re.search("watch|wait|history/", place)
+]
+"""The routes that change the history need a real store, and none of their parameters has a default."""
 
 
 async def outcome(start_edge: Any, place: str, query: dict[str, Any]) -> tuple[Any, ...]:
@@ -160,7 +165,7 @@ async def outcome(start_edge: Any, place: str, query: dict[str, Any]) -> tuple[A
         text = urlencode({name: str(value).lower() for name, value in query.items()})
         examples = OPERATIONS[place].sent.values() if OPERATIONS[place].needs_body else ()
         answer = await edge.ask(method, f"{path}?{text}", next(iter(examples), None))
-    body = re.sub(r"('ttl': [^,}]*, )?'(request_id|waited)': [^,}]*", "", str(answer.body))
+    body = re.sub(r"('ttl': [^,}]*, )?'(request_id|waited|now)': [^,}]*", "", str(answer.body))
     return answer.status, body, edge.store.writes, edge.store.reads
 
 
@@ -173,6 +178,7 @@ async def test_passing_the_documented_default_of_a_parameter_has_the_same_effect
     async with start_edge() as edge:
         own = [each for each in (await read(edge))["paths"][path][method.lower()]["parameters"] if "in" in each]
     least = {each["name"]: VALUES[each["name"]] for each in own if each["in"] == "query" and each.get("required")}
+    least |= ONE_OF_SEVERAL.get(place, {})
     defaults = {each["name"]: each["schema"]["default"] for each in own if "default" in each["schema"]}
     assert "forward" not in defaults, "without it the node's settings and the token decide"
     assert (await outcome(start_edge, place, least))[0] == 200
