@@ -139,8 +139,8 @@ def test_the_manual_check_detects_references_to_missing_source_files() -> None:
     assert missing_sources(f"{there} {gone}") == ["kv/host.py", "ost.py", "dkv/gone/", "tests.gone"]
 
 
-COMMAND = re.compile(r"(?:^|^\$ |`|[|&] )(dkv(?:-harness)?) ([^`|&#\n]+)", re.MULTILINE)
-"""A command in code: at the start of a line or a span, or after a pipe."""
+COMMAND = re.compile(r"(?:^|^\$ |`|[|&] |\$\()(dkv(?:-harness)?) ([^`|&#()\n]+)", re.MULTILINE)
+"""A command in code: at the start of a line or a span, after a pipe, or in a substitution."""
 
 
 def wrong_word(command: click.Command, words: list[str]) -> str | None:
