@@ -9,21 +9,6 @@ import pytest
 
 from tests.released_names import present
 
-PATHS_OF_0_9 = {
-    "ephemeral": "AsyncEphemeral Ephemeral",
-    "history": "Event EventType History",
-    "locks": "AsyncLock Election Holder Lock LockState Revocation",
-    "protocol": "Answer Overloaded",
-    "retry": "Retry",
-    "scans": "AsyncScan Item Scan",
-    "session": "Row",
-    "sync": "Client",
-    "tokens": "TokenInfo",
-    "txn": "Delete Get Incr Set Txn TxnResult",
-    "watch_sync": "Watch",
-    "watching": "WatchEvent",
-}
-
 
 def missing(released, found):
     for line in released.splitlines():
@@ -51,12 +36,7 @@ def test_each_package_ships_a_py_typed_marker(package):
 
 
 @pytest.mark.slow
-def test_the_import_paths_of_version_0_9_still_work():
-    lines = ["import dkv.client", "dkv.client.locks.now()"]
-    for module, names in PATHS_OF_0_9.items():
-        for name in names.split():
-            lines.append(f"assert dkv.client.{module}.{name} is dkv.client.{name}")
-            lines.append(f"from dkv.client.{module} import {name}")
-    lines += ["from dkv.client.aio import AsyncClient", "dkv.client.watch_aio.AsyncWatch"]
-    done = subprocess.run([sys.executable, "-c", "\n".join(lines)], capture_output=True, text=True, check=False)
+def test_the_public_names_outside_the_package_itself_need_no_import_of_their_own():
+    program = "import dkv.client; dkv.client.locks.now(); dkv.client.watch_aio.AsyncWatch"
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr

@@ -6,7 +6,6 @@ should not pay for.
 
 from __future__ import annotations
 
-import sys
 from importlib import import_module
 from typing import TYPE_CHECKING
 
@@ -160,24 +159,6 @@ __all__ = [
     "WatchEvent",
     "WrongCluster",
 ]
-
-_MOVED = {
-    "ephemeral": "locking",
-    "protocol": "requests",
-    "retry": "kernel",
-    "scans": "requests",
-    "tokens": "requests",
-    "txn": "requests",
-    "watch_sync": "watches",
-    "watching": "watches",
-}
-"""Maps each module that defined public names in version 0.9 to the subpackage that now contains it.
-
-Existing programs and pickles still use the old import paths.
-"""
-
-for _name, _folder in _MOVED.items():
-    globals()[_name] = sys.modules[f"{__name__}.{_name}"] = import_module(f"{__name__}.{_folder}.{_name}")
 
 if not TYPE_CHECKING:  # A type checker would take any misspelt name for one of these.
 

@@ -1,6 +1,5 @@
-"""Keeps old import paths working: the clock of locks, ``now``, and the classes that version 0.9 defined here."""
+"""The public path of ``now``, the clock of a lock's ``held_until``."""
 
-from dkv.client.locking.lock_objects import AsyncLock, BaseLock, Election, Lock
-from dkv.client.locking.locks import Holder, LockState, Revocation, now
+from dkv.client.locking.locks import now
 
-__all__ = ["AsyncLock", "BaseLock", "Election", "Holder", "Lock", "LockState", "Revocation", "now"]
+__all__ = ["now"]

@@ -1,4 +1,4 @@
-"""Re-exports ``AsyncWatch``, so that the import path documented in version 0.9 keeps working."""
+"""The public path of ``AsyncWatch``. It is imported on first use, because it needs asyncio."""
 
 from dkv.client.watches.watch_aio import AsyncWatch
 
