@@ -14,6 +14,9 @@ from dkv.runtime.user_files import expand_home
 SECRET_BYTES_MIN = 16
 """The minimum length of the cluster's secret. A shorter one is probably a password, which could be guessed."""
 
+FILE_BYTES_MAX = 16 * 2**20
+"""Settings and credentials take kilobytes. A larger file was named by mistake, and may be endless, like a device."""
+
 
 def data_directory(where: str, text: str, config_file: Path | None = None) -> Path:
     """Return the data directory that ``text`` names, with ``~`` expanded. ``where`` names the setting in messages.
@@ -106,17 +109,23 @@ def may_differ(configured: Path, other: Path) -> bool:
             return False
         if not (configured.is_file() and other.is_file()):
             return True
-        first, second = (decode_text(path.read_bytes(), errors="replace").split() for path in (configured, other))
-    except OSError:
+        first, second = (decode_text(read_bytes("", path), errors="replace").split() for path in (configured, other))
+    except OSError, StartupError:
         return True
     return first != second
 
 
 def read_bytes(flag: str, path: Path) -> bytes:
     try:
-        return path.read_bytes()
+        with path.open("rb") as file:
+            data = file.read(FILE_BYTES_MAX + 1)
     except OSError as error:
         raise StartupError(f"{flag} {path}: {error.strerror}.") from None
+    if len(data) > FILE_BYTES_MAX:
+        raise StartupError(
+            f"{flag} {path}: it has over {FILE_BYTES_MAX // 2**20} MiB. Check that it is the right file."
+        )
+    return data
 
 
 def decode_text(data: bytes, errors: str = "strict") -> str:

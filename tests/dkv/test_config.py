@@ -304,6 +304,8 @@ def test_bad_addresses_are_refused(text: str) -> None:
         ({"fault_port": "70000"}, "--fault-port"),
         ({"secret_file": "/nowhere/secret"}, "No such file"),
         ({"config": "/nowhere/dkv.toml"}, "No such file"),
+        ({"config": "/dev/zero"}, "--config /dev/zero: it has over 16 MiB"),
+        ({"secret_file": "/dev/zero"}, "--secret-file /dev/zero: it has over 16 MiB"),
     ],
 )
 def test_an_invalid_setting_is_refused_with_advice_on_how_to_correct_it(
