@@ -281,7 +281,10 @@ def test_the_page_says_that_it_is_out_of_date_while_its_server_hangs(tmp_path: P
             assert "healthy" not in await page.evaluate("document.title")
             assert await page.evaluate(f"{BUTTON.format('kill -9 n1')}.click(), posts") == 0
             assert await send(page, last) == "OUT OF DATE", "the same poll again is no news"
+            told = "document.querySelector('#told').textContent"
+            assert "not sent" in await page.evaluate(told)
             assert await send(page, timeline.see(poll(120))) == "HEALTHY"
+            assert await page.evaluate(told) == ""
             assert await page.evaluate(BAR_END) == 50
             assert page.complaints == []
 

@@ -64,10 +64,17 @@ function showResult(command, result) {
   write(byId('told'), `${commandLineOf(command)}: ${result.told.flatMap((text) => text.split('\n')).join(' · ')}`);
 }
 
+const NOT_SENT = 'not sent, because the page is out of date';
+
+/** Called when the page is current again. */
+function clearNotSent() {
+  if (byId('told').textContent.endsWith(NOT_SENT)) write(byId('told'), '');
+}
+
 async function act(verb, nodes, group) {
   const command = { verb, nodes, group };
   if (isOutdated) { // A server that hangs would run the command whenever it resumes.
-    showResult(command, { done: false, told: ['not sent, because the page is out of date'] });
+    showResult(command, { done: false, told: [NOT_SENT] });
     return;
   }
   const words = [verb, ...nodes].join(' ');

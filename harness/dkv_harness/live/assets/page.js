@@ -23,6 +23,7 @@ function receive(dashboard) {
   if (dashboard.at_s !== latest.at_s) {
     heardMs = Date.now();
     isOutdated = false;
+    clearNotSent();
   }
   show(dashboard);
 }
