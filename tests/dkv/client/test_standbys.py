@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Iterator
 from concurrent.futures import Future
 from contextlib import closing
@@ -17,6 +18,7 @@ from tests.system.processes import eventually
 FAST_PINGS = "X-DKV-Ping: 0.02"
 SLOW_PINGS = "X-DKV-Ping: 60"
 LEADERLESS = b": no leader\n\n"
+STOPPING = b'event: end\ndata: {"error": "Stopping.", "code": "SHUTTING_DOWN"}\n\n'
 
 
 class Scene:
@@ -52,6 +54,31 @@ def test_a_watch_switches_to_another_node_if_the_current_stream_goes_silent(scen
     assert reading.result(PATIENCE_S).val == "moved"
     assert scene.watch.trouble is None
     first.wait_closed()
+
+
+ENDS = {
+    "closed": lambda stream: stream.connection.shutdown(socket.SHUT_WR),
+    "closed inside an event": lambda stream: (stream.send(b"id: t9\nda"), stream.connection.shutdown(socket.SHUT_WR)),
+    "stopping": lambda stream: (stream.send(STOPPING), stream.connection.shutdown(socket.SHUT_WR)),
+    "leaderless": lambda stream: stream.send(LEADERLESS),
+}
+
+
+@pytest.mark.parametrize("has_event", [False, True])
+@pytest.mark.parametrize("end", ENDS)
+def test_a_quiet_watch_resumes_at_its_last_heartbeat(scene: Scene, end: str, has_event: bool) -> None:
+    """Other keys' changes may have turned the nodes' history over, so that no earlier cursor is left."""
+    first, reading = scene.open(SLOW_PINGS)
+    if has_event:
+        first.send(event("t1", "k", "early"))
+        assert reading.result(PATIENCE_S).val == "early"
+        reading = scene.driver.read(scene.watch)
+    first.send(b": alive\nid: t5\n\n: alive\nid: t7\n\n")
+    ENDS[end](first)
+    second = scene.nodes.next()
+    assert second.path.endswith("from=t7")
+    second.stream().send(event("t8", "k", "moved"))
+    assert reading.result(PATIENCE_S).val == "moved"
 
 
 def test_watch_failover_continues_while_the_first_node_keeps_reporting_that_it_has_no_leader(scene: Scene) -> None:
