@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import functools
 import os
+import resource
 import signal
 import socket
+import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -21,6 +23,15 @@ from dkv.runtime.linux import boot_time, call_libc, create_timer, libc_function,
 # ---- Files
 
 _IN_ACCESS: Final = 1
+
+
+def allow_most_files() -> int:
+    """Raise this process's limit on open files as far as that is allowed, and return the limit."""
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    with suppress(ValueError, OSError):  # macOS refuses an infinite limit.
+        resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return sys.maxsize if limit == resource.RLIM_INFINITY else limit
 
 
 def watch_reads(folder: Path) -> int:

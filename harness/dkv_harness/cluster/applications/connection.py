@@ -19,6 +19,7 @@ from typing import Protocol
 from dkv_harness.cluster.applications.faults import LinkFaults
 from dkv_harness.cluster.applications.framing import NotHttp
 from dkv_harness.cluster.applications.side import End, Side, reset_on_close
+from dkv_harness.cluster.applications.tap import Tap
 from dkv_harness.cluster.applications.translation import Translator, Untranslatable
 from dkv_harness.cluster.definitions.application_faults import LOSE_REPLIES, RESET
 
@@ -39,6 +40,7 @@ class Route(Protocol):
     """The interface that a proxied ``Connection`` needs from the link between its application and its node."""
 
     faults: LinkFaults
+    tap: Tap
 
     def translate(self, address: str) -> str: ...
 
@@ -138,17 +140,23 @@ class Connection:
             self._faults.fire(LOSE_REPLIES)
             return
         try:
-            for part in self._translator.translated(data):
+            for part, is_cut in self._route.tap.passing(self._translator.translated(data)):
+                if is_cut:
+                    self._end_with(part.data[: len(part.data) // 2])
+                    return
                 if not part.is_preliminary and self._faults.fire(LOSE_REPLIES):
                     self._is_mute = self._awaits_reset = True
                     return
                 self._application.send(part.data)
         except Untranslatable as error:
-            self._is_mute = True
-            self._application.send(_bad_gateway(untranslatable(error.args[0])))
-            self._application.send(End.CLOSE)
+            self._end_with(_bad_gateway(untranslatable(error.args[0])))
         except NotHttp:
             self.reset()
+
+    def _end_with(self, data: bytes) -> None:
+        self._is_mute = True
+        self._application.send(data)
+        self._application.send(End.CLOSE)
 
     def _on_application_eof(self) -> bool:
         if not self._is_mute:

@@ -18,6 +18,7 @@ from typing import NamedTuple
 from dkv.runtime.certificates import trusting
 from dkv_harness.cluster.applications.connection import Connection
 from dkv_harness.cluster.applications.faults import Fault, LinkFaults
+from dkv_harness.cluster.applications.tap import Tap
 from dkv_harness.cluster.applications.translation import Untranslatable
 from dkv_harness.cluster.configuration import ports
 from dkv_harness.cluster.configuration.roster import NODES_MAX, Roster
@@ -70,6 +71,7 @@ class Links:
         self._links: dict[str, Link] = {}
         """The link to each node, keyed by the node's real address."""
         self._faults: Sequence[Fault] = ()
+        self.tap = Tap()
         self.untranslated = ""
         """The most recent address in a reply that could not be translated, because it belongs to no known node."""
 
@@ -114,7 +116,7 @@ class Links:
     def _add_links(self, nodes: Iterable[Destination]) -> None:
         for node in nodes:
             if node.address not in self._links:
-                link = Link(node, self._run_dir, self._translate)
+                link = Link(node, self._run_dir, self._translate, self.tap)
                 self._links[node.address] = link
                 self._give_faults(link)
 
@@ -142,10 +144,11 @@ class Link:
     after it closes its port.
     """
 
-    def __init__(self, node: Destination, run_dir: RunDir, translate: Callable[[str], str]) -> None:
+    def __init__(self, node: Destination, run_dir: RunDir, translate: Callable[[str], str], tap: Tap) -> None:
         self.node = node
         self.faults = LinkFaults()
         self.translate = translate
+        self.tap = tap
         self._run_dir = run_dir
         holder = ports.reserve(0)
         if holder is None:

@@ -7,7 +7,6 @@ limit the nodes' CPU use.
 from __future__ import annotations
 
 import asyncio
-import resource
 from contextlib import suppress
 
 import msgspec
@@ -19,6 +18,7 @@ from dkv_harness.cluster.applications.messages import Change, Outcome
 from dkv_harness.cluster.configuration.rundir import RunDir, find
 from dkv_harness.cluster.processes.child_process import Parent
 from dkv_harness.errors import Refused
+from dkv_harness.runtime import linux
 
 APPLICATIONS_MAX = 1_000
 """The maximum number of applications. Each keeps three file descriptors per node open until the cluster stops."""
@@ -84,9 +84,7 @@ def serve(job: Job, parent: Parent) -> None:
     """Run the proxy until the supervisor closes this process's standard input."""
     import uvloop  # Imported late, because the supervisor imports this module too.
 
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    with suppress(ValueError, OSError):  # Each connection takes two descriptors. macOS refuses an infinite limit.
-        resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    linux.allow_most_files()  # Each connection takes two descriptors.
     uvloop.run(_take_orders(Proxy(find(job.run_dir)), parent))
 
 

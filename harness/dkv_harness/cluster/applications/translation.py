@@ -33,21 +33,25 @@ class Untranslatable(Exception):
     """Raised if a reply contains a node address, ``args[0]``, for which the application has no proxy address."""
 
 
+class Request(NamedTuple):
+    """The start of a request's first line."""
+
+    method: bytes = b""
+    target: bytes = b""
+
+
 class ReplyPart(NamedTuple):
     """A part of a node's reply, with the node addresses in it replaced by proxy addresses.
 
     ``is_preliminary`` marks a reply that a client needs before it can send its real request. This is a redirect, a 100
     Continue, or the reply to a query that dkv's clients send before a write. If a fault dropped such a reply, the write
-    would never reach the leader.
+    would never reach the leader. ``is_first`` marks the part that has the reply's head.
     """
 
     data: bytes
     is_preliminary: bool
-
-
-class _Request(NamedTuple):
-    method: bytes = b""
-    target: bytes = b""
+    request: Request
+    is_first: bool
 
 
 class Translator:
@@ -60,7 +64,8 @@ class Translator:
         self._translate = translate
         self._requests: Splitter | None = Splitter()
         self._replies = Splitter()
-        self._unanswered: deque[_Request] = deque()
+        self._unanswered: deque[Request] = deque()
+        self._answered = Request()
         self._is_preliminary = False
         self._json_head = b""
         """The HTTP head of the JSON reply that is being buffered.
@@ -80,7 +85,7 @@ class Translator:
         try:
             for piece in self._requests.feed(data):
                 if piece.is_head:
-                    self._unanswered.append(_Request(*piece.data.split(maxsplit=2)[:2]))
+                    self._unanswered.append(Request(*piece.data.split(maxsplit=2)[:2]))
                     self._requests.expect_body(piece.data, 0)
         except NotHttp:
             self._requests = None
@@ -91,9 +96,10 @@ class Translator:
         Raises NotHttp if the bytes are not valid HTTP, and Untranslatable if they contain an unknown node address.
         """
         for piece in self._replies.feed(data):
+            is_first = piece.is_head or bool(self._json_head)
             ready = self._on_head(piece.data) if piece.is_head else self._on_body(piece.data)
             if ready:
-                yield ReplyPart(ready, self._is_preliminary)
+                yield ReplyPart(ready, self._is_preliminary, self._answered, is_first)
 
     def _on_head(self, head: bytes) -> bytes:
         if (found := _STATUS.match(head)) is None:
@@ -102,7 +108,8 @@ class Translator:
         if status < 200:
             self._is_preliminary = True
             return head
-        request = self._unanswered.popleft() if self._unanswered else _Request()
+        request = self._unanswered.popleft() if self._unanswered else Request()
+        self._answered = request
         self._is_preliminary = status == _REDIRECT or request.target in _BEFORE_A_WRITE
         head = _LOCATION.sub(self._replace, head)
         if request.method == b"HEAD" or status in _WITHOUT_BODY:

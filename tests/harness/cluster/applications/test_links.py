@@ -147,6 +147,36 @@ async def test_a_request_sent_and_abandoned_during_a_link_cut_still_reaches_the_
     assert await at_node.read() == REQUEST
 
 
+async def test_a_reply_that_the_tap_cuts_arrives_in_half_and_ends_its_connection(bench):
+    reader, _, at_node, from_node = await bench.connected()
+    bench.links.tap.listener = lambda _: True
+    from_node.write(REPLY + REPLY)
+    assert await reader.read() == REPLY[: len(REPLY) // 2]
+    assert await at_node.read() == b""
+
+
+@pytest.mark.parametrize(("kind", "afterwards"), [("cut", 2 * REPLY), ("lose-replies", None)])
+async def test_a_fault_that_the_tap_injects_begins_with_that_reply(bench, kind, afterwards):
+    def fail_the_second(reply):
+        seen.append(reply)
+        if len(seen) == 2:
+            bench.inject(kind)
+        return False
+
+    seen = []
+    reader, _, _, from_node = await bench.connected()
+    bench.links.tap.listener = fail_the_second
+    from_node.write(3 * REPLY)
+    assert await reader.readexactly(len(REPLY)) == REPLY
+    await assert_silent(reader)
+    bench.inject()
+    if afterwards is None:
+        with pytest.raises(ConnectionResetError):
+            await reader.read()
+    else:
+        assert await reader.readexactly(len(afterwards)) == afterwards
+
+
 async def test_an_application_still_gets_the_reply_after_half_closing_its_connection(bench):
     reader, writer, at_node, from_node = await bench.connected()
     writer.write_eof()
