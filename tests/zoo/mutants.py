@@ -16,6 +16,7 @@ from tests.zoo.reported_again import REPORTED_AGAIN
 from tests.zoo.serving import SERVING
 from tests.zoo.shards import SHARDS
 from tests.zoo.storage import STORAGE
+from tests.zoo.unlucky_moments import UNLUCKY_MOMENTS
 from tests.zoo.watches import WATCHES
 from tests.zoo.watches_and_locks import WATCHES_AND_LOCKS
 
@@ -32,6 +33,7 @@ SETS = {
     "reported": REPORTED,
     "reported-again": REPORTED_AGAIN,
     "watches-and-locks": WATCHES_AND_LOCKS,
+    "unlucky-moments": UNLUCKY_MOMENTS,
 }
 """Further mutants, for which no options are chosen. A node can carry a whole set."""
 SCORED = {name: mutant for mutants in SETS.values() for name, mutant in mutants.items()}

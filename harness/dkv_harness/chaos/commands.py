@@ -56,9 +56,9 @@ from dkv_harness.faults.injectors.network_kernel import KernelNetwork, enter_nam
 from dkv_harness.faults.plan.dealing import LOW_RATE, Deal, Dealer, Focus, Size
 from dkv_harness.faults.plan.drawing import draw
 from dkv_harness.faults.plan.operations import clients_for
-from dkv_harness.faults.plan.plan import Pair, Plan, with_clients, with_episodes, with_steps
+from dkv_harness.faults.plan.plan import Pair, Plan, until, with_clients, with_episodes, with_steps, with_trial
 from dkv_harness.faults.plan.step_drawing import draw_episodes, interruptions
-from dkv_harness.faults.plan.workloads import CLIENT, REGISTER, SERVICE, WORKLOADS, Calls
+from dkv_harness.faults.plan.workloads import CLIENT, REGISTER, REPLIES, SERVICE, WORKLOADS, Calls
 from dkv_harness.history.records import Validity
 from dkv_harness.interfaces import Ability
 from dkv_harness.report.summary import replay_command
@@ -66,6 +66,8 @@ from dkv_harness.runtime.masking import MASK
 from dkv_harness.runtime.terminal import clean
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Adapter
+from dkv_harness.workloads.owners.replies.programs import PROGRAMS
+from dkv_harness.workloads.owners.replies.trials import Trial
 
 NODES = 5
 EPISODE_NODES = 3
@@ -74,6 +76,8 @@ EPISODE_NODES = 3
 The cluster is small, because additional healthy nodes could hide a bug in one node.
 """
 SHRINK_RERUNS = 2
+TRIAL_S = 3.0
+"""How long the load lasts with ``--trial``. The run then waits for the trial to end."""
 SEEDS = 2**31
 BUDGET_SEEDS = 10**6
 """The upper bound of the random seed of ``--budget``.
@@ -117,6 +121,8 @@ def chaos(*, as_json: bool, began_s: float, **options: Any) -> int:
             return _spend(options, out, setting, began_s)
         if options["replay"]:
             pair = _load_earlier_plan(options["replay"], setting)
+            if options["trial"] is not None:
+                pair = _for_trial(pair, options["trial"])
         else:
             pair = _drawn(options, setting)
             seeds.warn_of(_scope(options, setting).unavailable)
@@ -233,6 +239,14 @@ def _load_earlier_plan(run: Path, setting: Setting) -> Pair:
     if verdict is not None and (last_step := verdict.statistics.get(LAST_STEP)):
         return with_steps(pair, range(int(last_step) + 1))  # The steps that were run, on any machine.
     return pair
+
+
+def _for_trial(pair: Pair, name: str) -> Pair:
+    """Return a short plan that runs only the trial ``name``. Raises UsageError if the plan has no such trial."""
+    plan, operations = until(pair, TRIAL_S)
+    if not plan.has(REPLIES):
+        raise UsageError(f"--trial is for a run of the workload {REPLIES.name}, not of {plan.workload}: leave it out")
+    return with_trial(plan, Trial.named(name, PROGRAMS).name), operations
 
 
 def _means(system: str, setting: Setting) -> Means:

@@ -45,6 +45,8 @@ class Covered(msgspec.Struct, frozen=True, kw_only=True):
     """
     inconclusive: dict[str, int] = {}
     """The scripts, watches and requests that ended without a verdict, by the reason or the error's code."""
+    trials: dict[str, int] = {}
+    """The trials of the workload ``replies``: how many were ``planned``, ``tried`` and ``conclusive``."""
     episodes: dict[str, int] = {}
     """Counts for the fault episodes (``chaos --episodes``): how many steps ran, and how many of their checks passed."""
     interrupted: dict[str, int] = {}
@@ -138,6 +140,8 @@ class Coverage:
             rows.append(("promises checked", _listed(self.total.promises)))
         if self.total.inconclusive:
             rows.append(("inconclusive scripts and watches", _listed(self.total.inconclusive)))
+        if self.total.trials:
+            rows.append(("trials of failed replies", _listed(self.total.trials)))
         return rows + self.episode_rows()
 
     def episode_rows(self) -> list[tuple[str, str]]:

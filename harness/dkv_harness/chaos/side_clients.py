@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from functools import partial
 
 from dkv_harness.chaos.backups import BackupTaker
 from dkv_harness.chaos.flooding import Flooding
@@ -21,11 +22,12 @@ from dkv_harness.experiment.target import Target
 from dkv_harness.faults.fault import UNTIL_SERVED, Fault
 from dkv_harness.faults.kinds.shards import AddGroup
 from dkv_harness.faults.plan.plan import HISTORY_CHANGES, IDLE_FAULTS, ROUGH_EVERY, Plan
-from dkv_harness.faults.plan.workloads import COUNT, OWNERS, PIPELINE, SERVICE, WATCH
+from dkv_harness.faults.plan.workloads import COUNT, OWNERS, PIPELINE, REPLIES, SERVICE, WATCH
 from dkv_harness.history.records import Check, FaultRecord, Phase
 from dkv_harness.workloads.counts import Counts
 from dkv_harness.workloads.late_grants import LateGrants
 from dkv_harness.workloads.mirrors import Mirrors
+from dkv_harness.workloads.owners.replies.workload import Replies
 from dkv_harness.workloads.owners.service.workload import Services
 from dkv_harness.workloads.owners.workload import TAGGED_KEY, Owners
 from dkv_harness.workloads.pipelines import Pipelines
@@ -56,6 +58,8 @@ def side_clients(experiment: Experiment, *, backups: int, flood: str | None) -> 
         clients.append(owners)
     if plan.has(SERVICE):
         clients.append(_services(experiment, is_flooded=bool(flood)))
+    if plan.has(REPLIES):
+        clients.append(_replies(experiment, is_flooded=bool(flood)))
     if target.leases:
         clients.append(LeaseAudit(target.leases, experiment))
     if target.leases and target.rough_client and ROUGH_EVERY in plan.mix:
@@ -145,9 +149,6 @@ def _services(experiment: Experiment, *, is_flooded: bool) -> Services:
         spans = _spans(plan.faults, experiment.faults)
         return has_unplanned_faults or any(start_s <= now_s < end_s for start_s, end_s in spans)
 
-    def has_had_faults() -> bool:
-        return has_unplanned_faults or any(fault.start_s <= experiment.clock() for fault in plan.faults)
-
     kept = target.settings.get(HISTORY_CHANGES)
     return Services(
         target.shards,
@@ -156,9 +157,30 @@ def _services(experiment: Experiment, *, is_flooded: bool) -> Services:
         is_sharded=is_sharded(target, plan),
         clocks_right_until_s=_first_wrong_clock_s(plan),
         has_faults=has_faults,
-        has_had_faults=has_had_faults,
+        has_had_faults=partial(_has_had_faults, experiment, is_flooded=is_flooded),
         history_changes=None if kept is None else int(kept),
     )
+
+
+def _replies(experiment: Experiment, *, is_flooded: bool) -> Replies:
+    target = experiment.target
+    plan = experiment.plan
+    assert target.shards is not None, "failed replies were planned for another system than dkv"
+    return Replies(
+        target.shards,
+        plan,
+        experiment.clock,
+        is_sharded=is_sharded(target, plan),
+        clocks_right_until_s=_first_wrong_clock_s(plan),
+        has_had_faults=partial(_has_had_faults, experiment, is_flooded=is_flooded),
+        folder=experiment.files.path,
+    )
+
+
+def _has_had_faults(experiment: Experiment, *, is_flooded: bool) -> bool:
+    plan = experiment.plan
+    has_begun = any(fault.start_s <= experiment.clock() for fault in plan.faults)
+    return has_begun or is_flooded or plan.episodes is not None
 
 
 def _first_wrong_clock_s(plan: Plan) -> float:

@@ -49,7 +49,7 @@ HEADINGS = {
     "Conditions": "--tls --tokens --production --round-trip --flush --cpu",
     "Load": "--workload --promise --rate --clients --backups --flood",
     "Faults": "--faults --episodes --every --lasting --network --fuse --writeback",
-    "After a violation": "--keep-going --hold --replay --shrink --reruns --shrink-time",
+    "After a violation": "--keep-going --hold --replay --trial --shrink --reruns --shrink-time",
 }
 """The section headings in the command's help, each with its options. Unlisted options go under "Other options"."""
 FAMILY_HELP = {
@@ -296,6 +296,11 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     "--replay", type=click.Path(exists=True, file_okay=False, path_type=Path), help="Replay the run in this directory."
 )
 @click.option(
+    "--trial",
+    metavar="NAME",
+    help="With --replay of the workload `replies`: repeat only this trial. A violation's report has the command.",
+)
+@click.option(
     "--shrink",
     type=click.Path(exists=True, file_okay=False, path_type=Path),
     help="Look for a smaller fault schedule that reproduces the failure of the run in this directory.",
@@ -342,6 +347,8 @@ def chaos(context: click.Context, /, output: str | None, **options: Any) -> None
         raise click.UsageError("--budget chooses its own runs: it takes one --seed, but neither --seeds nor --hold.")
     if options["known"] and not (options["seeds"] or options["budget_s"]):
         raise click.UsageError("--known needs --seeds or --budget. For a single run, give one seed, as in --seeds 7.")
+    if options["trial"] is not None and not options["replay"]:
+        raise click.UsageError("--trial repeats one trial of an earlier run: give that run's directory to --replay.")
     if options["episodes"] and (options["every_s"] or options["lasting_s"]):
         raise click.UsageError(
             "--episodes ends each fault when the cluster has responded, so it cannot be combined with --every or "

@@ -39,6 +39,7 @@ class Exercised:
     promises: Mapping[str, int] = field(default_factory=dict)
     states: Mapping[str, int] = field(default_factory=dict)
     inconclusive: Mapping[str, int] = field(default_factory=dict)
+    trials: Mapping[str, int] = field(default_factory=dict)
 
 
 class SideClient:

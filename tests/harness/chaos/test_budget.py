@@ -146,7 +146,7 @@ def test_a_ten_minute_budget_covers_every_workload_and_varies_the_clusters(machi
     assert machine.chaos(f"--budget 10m --seed {seed}").exit_code == 0
     assert 560 < machine.now_s <= 600
     assert set(machine.kinds) <= POSSIBLE_KINDS
-    assert 1 / 3 < sum(plan.duration_s + 6 for plan in machine.plans if plan.episodes) / machine.now_s <= 0.5
+    assert 1 / 4 < sum(plan.duration_s + 6 for plan in machine.plans if plan.episodes) / machine.now_s <= 0.5
     assert max(count for kind, count in machine.kinds.items() if kind != "move-slots") <= 5
     assert {name for plan in machine.plans for name in plan.workloads} == set(WORKLOADS)
     assert {plan.nodes for plan in machine.plans} == {3, 4, 5}
@@ -173,6 +173,20 @@ def test_services_get_a_fifth_of_a_budget_at_most_with_few_faults_and_both_lengt
     assert sum(plan.duration_s + 6 for plan in plans) <= 600 / 5
     assert all(len(plan.faults) == 2 and set(plan.kinds) <= {"kill", "pause", "isolate-leader"} for plan in plans)
     assert [HISTORY_CHANGES in settings_of(plans[1], command) for command in (None, "old")] == [True, False]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("overhead_s", [6.0, 15.0])
+def test_a_ten_minute_budget_has_one_whole_run_that_fails_replies_and_no_nodes(machine: Machine, overhead_s) -> None:
+    machine.overhead_s = lambda _: overhead_s
+    machine.chaos("--budget 10m --seed 1")
+    plans = [plan for plan in machine.plans if "replies" in plan.workloads]
+    assert [(plan.duration_s, plan.faults) for plan in plans] == [(47, ())]
+
+
+def test_a_budget_for_the_replies_workload_runs_nothing_else(machine: Machine) -> None:
+    machine.chaos("--budget 2m --seed 1 --workload replies")
+    assert {plan.workloads for plan in machine.plans} == {("replies",)}
 
 
 def test_a_budget_for_the_service_workload_runs_nothing_else(machine: Machine) -> None:
@@ -513,3 +527,17 @@ def test_the_time_budget_includes_the_time_spent_before_entering_the_network_nam
     machine.overhead_s = lambda _: 1e6
     CliRunner().invoke(chaos, ["--budget", "1m"], env=inherited)
     assert 50 < machine.now_s <= 60
+
+
+@pytest.mark.parametrize(
+    ("workload", "trial", "refusal"),
+    [
+        ("register", "Client/set", "--trial is for a run of the workload replies"),
+        ("replies", "x", "no trial is called"),
+    ],
+)
+def test_a_trial_is_repeated_only_from_a_run_that_has_it(machine: Machine, workload, trial, refusal) -> None:
+    assert "give that run's directory to --replay" in machine.chaos(f"--workload {workload} --trial {trial}").output
+    machine.chaos(f"--workload {workload} --faults none --seeds 1")
+    refused = machine.chaos(f"--replay runs/seed-1 --trial {trial}")
+    assert (refused.exit_code, refusal in refused.output, len(machine.plans)) == (64, True, 1)

@@ -5,9 +5,9 @@ states that a single run with all features would not, because features suppress 
 a few dozen runs, so independent random choices would leave many options untested. The dealer therefore always picks the
 least used option, and uses the seed only to break ties.
 
-One run in four consists of *episodes*, which are steps that interrupt Raft activities such as elections. Such runs take
-up to half of the time. They and a few others have a ``Focus``: they test only Raft, storage or the clients, on a small
-cluster, without additional workloads or optional features.
+Three runs in sixteen consist of *episodes*, which are steps that interrupt Raft activities such as elections. Such runs
+take about a quarter of the time. They and a few others have a ``Focus``: they test only Raft, storage or the clients,
+on a small cluster, without additional workloads or optional features.
 
 Invariant: the runs are determined by the ``Offer`` (the available options), the seed, the time limits, and the reports
 of which faults had an effect.
@@ -39,6 +39,7 @@ from dkv_harness.faults.plan.workloads import (
     LIST_APPEND,
     LOCK,
     REGISTER,
+    REPLIES,
     SERVICE,
     WATCH,
     WORKLOADS,
@@ -153,6 +154,8 @@ other.
 """
 SERVICE_KINDS = (Kill.name, Pause.name, IsolateLeader.name)
 """The kinds of faults for a run with services. None changes a clock, which would disable the checks of locks."""
+REPLIES_RUN_S = 47.0
+"""The length of a run that fails replies. On two cores, its last trial begins after about 35 s."""
 LEFT_OUT_EVERY = 4
 """A workload that can run alongside the main workload is left out of one in this many runs."""
 IDLE_EVERY = 4
@@ -175,20 +178,22 @@ class Focus(StrEnum):
     """Long round trips, so that rounds of replication and of reads overlap."""
     SERVICES = "services"
     """Both Python clients are used as a service uses them. Their own links fail, and the nodes have few faults."""
+    REPLIES = "replies"
+    """Each reply to the Python clients fails in turn. The nodes have no faults, which would leave trials undecided."""
 
 
 FOCUS_CYCLE = (
     *(None, None, Focus.EPISODES),
     *(None, Focus.STORAGE, Focus.EPISODES),
     *(None, None, Focus.SERVICES, Focus.SERVICES),
-    *(None, Focus.LATENCY, Focus.EPISODES),
+    *(None, Focus.LATENCY, Focus.REPLIES),
     *(None, None, Focus.EPISODES),
 )
 """The repeating sequence that gives each run of ``chaos --budget`` its ``Focus``. None means a mix of features.
 
 The sequence begins with two mixed runs, so that even a short time budget includes the workload ``owners`` and the
-faults in FIRST_KINDS. The two runs with services take the time of one run of episodes, because the mixed runs are just
-enough for all workloads and most kinds of faults.
+faults in FIRST_KINDS. The two runs with services take the time of one run of episodes, and so does the run that fails
+replies, because the mixed runs are just enough for all workloads and most kinds of faults.
 """
 
 
@@ -360,6 +365,8 @@ class Dealer:
             deal = self._with_episodes(longest_s)
         elif focus is Focus.SERVICES:
             deal = self._with_services(size, longest_s)
+        elif focus is Focus.REPLIES:
+            deal = self._with_replies(size, longest_s)
         else:
             deal = self._focused(focus, size, longest_s)
         self._deals += 1
@@ -425,7 +432,11 @@ class Dealer:
             return Focus.EPISODES
         if self._offer.workloads[0] == SERVICE.name:
             return Focus.SERVICES
+        if self._offer.workloads[0] == REPLIES.name:
+            return Focus.REPLIES
         focus = FOCUS_CYCLE[self._deals % len(FOCUS_CYCLE)]
+        if focus is Focus.REPLIES and REPLIES.name not in self._offer.workloads:
+            focus = Focus.EPISODES
         if focus is None or REGISTER.name not in self._offer.workloads:
             return None
         is_dkv = self._offer.is_dkv
@@ -435,6 +446,7 @@ class Dealer:
             Focus.STORAGE: is_dkv and any(kind in kinds for kind in STORAGE_KINDS),
             Focus.LATENCY: is_dkv and self._fixed.round_trip_s != 0,
             Focus.SERVICES: SERVICE.name in self._offer.workloads,
+            Focus.REPLIES: True,
         }
         return focus if is_possible[focus] else None
 
@@ -467,6 +479,14 @@ class Dealer:
             duration_s=self._usual_s(longest_s),
             short_history=short_history,
             focus=Focus.SERVICES,
+        )
+
+    def _with_replies(self, size: Size, longest_s: float) -> Deal:
+        return replace(
+            self._plain(size, (), self._fixed.rate or LOW_RATE),
+            workload=REPLIES.name,
+            duration_s=self._fixed.duration_s or min(longest_s, REPLIES_RUN_S),
+            focus=Focus.REPLIES,
         )
 
     def _usual_s(self, longest_s: float, run_s: float = RUN_S) -> float:

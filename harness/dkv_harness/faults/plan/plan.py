@@ -45,6 +45,8 @@ HISTORY_CHANGES = "history_changes"
 
 It is dkv's setting of that name. It is not in ``Plan.settings``, since a replay may use nodes that lack it.
 """
+TRIAL = "trial"
+"""The key in ``Plan.mix`` that is present if the workload ``replies`` runs only the trial of that name."""
 EPISODES = "episodes"
 """The key under which ``Plan.mix`` stores a run's ``Episodes`` (steps that interrupt Raft activities).
 
@@ -179,6 +181,10 @@ def from_json(data: bytes) -> Plan:
 
 def with_episodes(plan: Plan, episodes: Episodes) -> Plan:
     return msgspec.structs.replace(plan, mix=plan.mix | {EPISODES: msgspec.to_builtins(episodes)})
+
+
+def with_trial(plan: Plan, name: str) -> Plan:
+    return msgspec.structs.replace(plan, mix=plan.mix | {TRIAL: name})
 
 
 def _numbers(parsed: Any) -> Any:

@@ -198,11 +198,14 @@ OWNERS = Workload(
 SERVICE = Workload(
     "service", "register, beside services whose links to the nodes fail", check="services", turn=Turn.FOCUSED
 )
+REPLIES = Workload(
+    "replies", "register, beside short programs whose replies fail in turn", check="failed replies", turn=Turn.FOCUSED
+)
 
 WORKLOADS: Mapping[str, Workload] = {
     workload.name: workload
     for workload in (
         *(REGISTER, WRITE, APPEND, SET, COUNTER, INCR, TXN, BANK, LIST_APPEND, STORE),
-        *(WATCH, LOCK, CLIENT, PIPELINE, COUNT, OWNERS, SERVICE),
+        *(WATCH, LOCK, CLIENT, PIPELINE, COUNT, OWNERS, SERVICE, REPLIES),
     )
 }

@@ -68,6 +68,10 @@ class Session:
         """
         return self._notes[-1]
 
+    @property
+    def notes(self) -> list[Note]:
+        return [*self._notes]
+
     async def send(self, request: Request, node: str = "", timeout_s: float = TIMEOUT_S) -> Response:
         """Send a request once, by default to any node."""
         caller = self.shared.caller
@@ -105,7 +109,7 @@ class Session:
             broken = group.exceptions[0]
             assert isinstance(broken, Broken), "a session has nested its task groups"
             key = self.key_in(str(broken))
-            self.shared.report(broken, key, shown([*self._notes], broken.evidence, key, self.prefix))
+            self.shared.report(broken, key, shown(self.notes, broken.evidence, key, self.prefix))
 
     def key_in(self, sentence: str) -> str:
         """Return the key that the error message ``sentence`` is about, or the session's key prefix if it mentions none.

@@ -18,8 +18,11 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
-from dkv.client import AsyncClient, Client, LockLost
+from dkv.client import AsyncClient, Client, DkvError, LockLost
 from dkv_harness.workloads.owners.session import Session
+
+CALLERS_MAX = 64
+"""The most threads that share a blocking client. They are started as needed."""
 
 
 @dataclass
@@ -35,25 +38,26 @@ class Hold:
 class EitherClient:
     """Wraps a blocking ``Client`` or an ``AsyncClient`` (``api``), so that the calls of either can be awaited.
 
-    All calls of a blocking client run in order in one thread. So the exit of a ``with`` block can never overtake its
-    entry.
+    The calls of a blocking client run in order in one thread. So the exit of a ``with`` block can never overtake its
+    entry. Only ``call_beside`` and ``next_event`` use other threads.
     """
 
     def __init__(self, api: Client | AsyncClient) -> None:
         self.api = api
         self._blocks = isinstance(api, Client)
         self._thread = ThreadPoolExecutor(1, "script")
+        self._callers = ThreadPoolExecutor(CALLERS_MAX, "caller")
 
     async def call(self, session: Session, method: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
         """Call ``method``, and record the call in ``session`` for a violation's report.
 
         It may be a method of the client, or of an object that the client has returned, such as a lock.
         """
-        sent_s = session.shared.clock()
-        call = partial(method, *arguments, **options)
-        result = await (self._in_thread(call) if self._blocks else call())
-        session.note(sent_s, f"{method.__qualname__}{arguments} {options or ''}", repr(result))
-        return result
+        return await self._noted(session, self._thread, partial(method, *arguments, **options))
+
+    async def call_beside(self, session: Session, method: Callable[..., Any], *arguments: Any) -> Any:
+        """Like ``call``, but a blocking call neither waits for the others nor holds them up."""
+        return await self._noted(session, self._callers, partial(method, *arguments))
 
     async def take(self, items: Any, count: int) -> list[Any]:
         """Return up to ``count`` items of a scan or a watch."""
@@ -66,7 +70,9 @@ class EitherClient:
 
     async def next_event(self, watch: Any) -> Any:
         """Return a watch's next event, or None at its end. A blocking watch waits in a thread of its own."""
-        return await (asyncio.to_thread(next, watch, None) if self._blocks else anext(watch, None))
+        if self._blocks:
+            return await asyncio.wrap_future(self._callers.submit(next, watch, None))
+        return await anext(watch, None)
 
     def watching(self, **options: Any) -> AbstractAsyncContextManager[Any]:
         """Open and enter a watch. ``Client.watch`` connects at once, so it must not be called in the event loop."""
@@ -110,6 +116,18 @@ class EitherClient:
         else:
             self._thread.submit(self.api.close)
         self._thread.shutdown(wait=False)
+        self._callers.shutdown(wait=False)
+
+    async def _noted(self, session: Session, threads: ThreadPoolExecutor, call: partial[Any]) -> Any:
+        sent_s = session.shared.clock()
+        asked = f"{call.func.__qualname__}{call.args} {call.keywords or ''}"
+        try:
+            result = await (asyncio.wrap_future(threads.submit(call)) if self._blocks else call())
+        except DkvError as error:
+            session.note(sent_s, asked, f"raises {type(error).__name__}")
+            raise
+        session.note(sent_s, asked, repr(result))
+        return result
 
     def _leave(self, stack: ExitStack) -> asyncio.Future[Any]:
         """Leave a blocking block, even if the script is cancelled meanwhile. Nobody awaits its error then."""

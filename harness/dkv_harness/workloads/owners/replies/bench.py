@@ -1,0 +1,215 @@
+"""A ``Bench`` runs one trial. It fails the reply, and gives the program its client, a rival, and the common judges."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any
+from urllib.parse import unquote
+
+from dkv.client import DkvError, Locked, WaitTimeout
+from dkv.client.waits import is_outage
+from dkv_harness.cluster.applications.faults import Fault
+from dkv_harness.cluster.applications.links import Links
+from dkv_harness.cluster.applications.translation import ReplyPart
+from dkv_harness.cluster.definitions.application_faults import CUT, LOSE_REPLIES
+from dkv_harness.runtime.terminal import shortened
+from dkv_harness.workloads.owners.model.notes import SHOWN_CHARS_MAX
+from dkv_harness.workloads.owners.model.promises import AnyPromise, Broken, Promise, ServicePromise, Tally
+from dkv_harness.workloads.owners.replies.pulse import Pulse
+from dkv_harness.workloads.owners.replies.trials import CLIENTS, Fate, Trial
+from dkv_harness.workloads.owners.scripted import CLIENT_TIMEOUT_S
+from dkv_harness.workloads.owners.scripts.either_client import EitherClient
+from dkv_harness.workloads.owners.scripts.script import PROXIED, Cast, Inconclusive, Script
+from dkv_harness.workloads.owners.service.patience import expect_soon
+from dkv_harness.workloads.owners.session import Session
+
+ATTEMPT_S = CLIENT_TIMEOUT_S / 2
+"""The timeout of a call's first attempt."""
+WAIT_S = 15.0
+"""The timeout of a wait for a key or a lock. It is longer than any fault."""
+SETTLE_S = 0.3
+"""How long a program without a TTL goes on after the repair, so that late requests can take effect."""
+ROUND_S = 0.25
+TRIAL_S_MAX = 60.0
+"""A trial that lasts this long is inconclusive. One overdue promise can be found in that time."""
+NEVER_CAME = "fewer replies than in the clean trial"
+
+_LINK_FAULTS = {Fate.LATE: CUT, Fate.LOST: LOSE_REPLIES}
+_BACKGROUND = (b"/nodes", b"/leader", b"/status", b"/readyz", b"/v1/shards")
+"""The requests with which a client explores the cluster. They come at random times, so they are not counted."""
+
+
+class Findings(Tally):
+    """A tally that keeps its first violation, because a block's ``__exit__`` may replace the exception."""
+
+    broken: Broken | None = None
+
+    def expect(self, promise: AnyPromise, holds: object, template: str, *values: object) -> None:
+        try:
+            super().expect(promise, holds, template, *values)
+        except Broken as broken:
+            self.broken = self.broken or broken
+            raise
+
+
+class Bench(Script):
+    """The script of one trial. ``client`` has the failing links, and ``rival`` healthy ones.
+
+    ``has_had_faults`` returns whether a fault of the nodes may have begun in this run.
+    """
+
+    client: EitherClient
+    _links: Links
+
+    def __init__(
+        self, trial: Trial, session: Session, cast: Cast, pulse: Pulse, has_had_faults: Callable[[], bool]
+    ) -> None:
+        self.findings = Findings()
+        super().__init__(replace(session, shared=replace(session.shared, tally=self.findings)), cast)
+        self.trial = trial
+        self.rival = cast.admin
+        self.pulse = pulse
+        self.has_had_faults = has_had_faults
+        self.replies = 0
+        self.first_reply = asyncio.Event()
+        """Set when a node has answered the client's first request, even in vain, or when its first call has ended."""
+        self._is_counting = True
+        self._is_failing = False
+        self._repair: asyncio.TimerHandle | None = None
+        self._repaired_s = -math.inf
+
+    async def run(self) -> None:
+        """Run the program. Its violation, or why it was inconclusive, is then in ``findings``."""
+        try:
+            with self.trying():
+                await self._run_program()
+        except* Broken as group:
+            self.findings.broken = self.findings.broken or _first(group)
+        if not self.findings.inconclusive and self.replies < self.trial.reply:
+            self.findings.inconclusive[NEVER_CAME] += 1
+
+    # The fault
+
+    def stop_counting(self) -> None:
+        """End the part of the program whose replies fail in turn. The rest only looks for damage."""
+        self._is_counting = False
+
+    def is_within(self, after_s: float) -> bool:
+        """Whether the fault has begun, and was repaired less than ``after_s`` ago or not yet."""
+        return self._left_s(after_s) > 0
+
+    async def outlast(self, after_s: float = SETTLE_S) -> None:
+        """If the fault has begun, wait until ``after_s`` after its repair."""
+        await asyncio.sleep(self._left_s(after_s))
+
+    # Judges
+
+    async def attempt(self, call: Awaitable[Any]) -> Any:
+        """Return the result of the client's ``call``, or its error. A call must not give up long before its timeout."""
+        return await self._judged(call, Promise.CLIENT_CALLS, CLIENT_TIMEOUT_S / 2)
+
+    async def waited(self, wait: Awaitable[Any]) -> Any:
+        """Return the result of a ``wait`` of the client. It must outlast any fault, until its timeout of WAIT_S."""
+        result = await self._judged(wait, Promise.WAITS, WAIT_S / 2)
+        if isinstance(result, DkvError):
+            raise result
+        return result
+
+    async def expect_soon(self, promise: ServicePromise, holds: Callable[[], object], otherwise: str) -> None:
+        await expect_soon(self, promise, holds, self._is_served, f"in a fast cluster, {otherwise}")
+
+    def expect_none(self, promise: AnyPromise, objection: str) -> None:
+        self.expect_that(promise, not objection, objection)
+
+    async def ask_rival(self, method: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
+        """Call a method of the rival, and note the call for a violation's report."""
+        sent_s = self.clock()
+        result = await method(*arguments, **options)
+        self.session.note(sent_s, f"the rival's {method.__name__}{arguments}", repr(result))
+        return result
+
+    def note(self, what: str, happens: str) -> None:
+        self.session.note(self.clock(), what, happens)
+
+    async def _judged(self, call: Awaitable[Any], promise: Promise, least_s: float) -> Any:
+        sent_s = self.clock()
+        try:
+            return await call
+        except DkvError as error:
+            if not self.has_had_faults() and (is_outage(error) or isinstance(error, Locked | WaitTimeout)):
+                lasted_s = self.clock() - sent_s
+                self.expect_that(promise, lasted_s >= least_s, f"a call gave up after {lasted_s:.2f} s with {error!r}")
+            return error
+        finally:
+            self.first_reply.set()
+
+    async def _is_served(self) -> bool:
+        await asyncio.sleep(ROUND_S)
+        with suppress(DkvError):
+            await self.client.call(self.session, self.client.api.get, self.prefix)
+            return not self.has_had_faults()
+        return False
+
+    async def _run_program(self) -> None:
+        proxied = self.cast.proxied(CLIENTS[self.trial.client], self.shared.caller.node())
+        try:
+            async with proxied as (self.client, self._links), asyncio.timeout(TRIAL_S_MAX):
+                self._links.tap.listener = self._on_reply
+                await self.trial.program.run(self)
+        except TimeoutError:
+            raise Inconclusive from None
+        finally:
+            if self._repair is not None:
+                self._repair.cancel()
+
+    def _on_reply(self, reply: ReplyPart) -> bool:
+        if reply.request.target.startswith(_BACKGROUND):
+            return False
+        trial = self.trial
+        self.first_reply.set()
+        self.replies += self._is_counting
+        is_chosen = self.replies == trial.reply and self._repair is None
+        label = f"reply {self.replies}" if self._is_counting else "a later reply"
+        fate = f" is {trial.fate}" if is_chosen or self._is_failing else ""
+        self.note(f"{label}{fate}: {_line(b' '.join(reply.request))}", _content(reply))
+        if is_chosen:
+            self._begin_fault()
+        return is_chosen and trial.fate is Fate.CUT
+
+    def _begin_fault(self) -> None:
+        if fault := _LINK_FAULTS.get(self.trial.fate):
+            self._is_failing = True
+            self._links.follow_faults([Fault(fault.name, fault.name, PROXIED)])
+        self._repaired_s = self.clock() + self.trial.lasts_s
+        self._repair = asyncio.get_running_loop().call_later(self.trial.lasts_s, self._end_fault)
+
+    def _end_fault(self) -> None:
+        self._is_failing = False
+        self.note("the client's links", "repaired")
+        self._links.follow_faults([])
+
+    def _left_s(self, after_s: float) -> float:
+        return max(0.0, self._repaired_s + after_s - self.clock())
+
+
+def _first(error: BaseException) -> Broken:
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    assert isinstance(error, Broken), "the group has only violations"
+    return error
+
+
+def _content(reply: ReplyPart) -> str:
+    """Return an event, or a reply's status and body."""
+    if not reply.is_first:
+        return _line(reply.data)
+    head, _, body = reply.data.partition(b"\r\n\r\n")
+    return _line(head.split()[1] + b" " + body)
+
+
+def _line(data: bytes) -> str:
+    return shortened(" ".join(unquote(data).split()), SHOWN_CHARS_MAX)

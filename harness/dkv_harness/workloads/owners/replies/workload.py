@@ -1,0 +1,171 @@
+"""``Replies`` counts the replies of each program, runs the trials side by side, and reports the result as one check."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import shlex
+from collections import Counter
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from dkv_harness.faults.plan.plan import TRIAL, Plan
+from dkv_harness.faults.plan.workloads import REPLIES
+from dkv_harness.history.records import Check, Validity
+from dkv_harness.runtime import linux
+from dkv_harness.systems.supervised.dkv import DkvSystem
+from dkv_harness.workloads.owners.model.notes import shown
+from dkv_harness.workloads.owners.model.promises import Broken
+from dkv_harness.workloads.owners.replies.bench import TRIAL_S_MAX, Bench
+from dkv_harness.workloads.owners.replies.programs import PROGRAMS
+from dkv_harness.workloads.owners.replies.pulse import Pulse
+from dkv_harness.workloads.owners.replies.trials import Trial, clean_trials
+from dkv_harness.workloads.owners.scripted import Scripted, cast_for
+from dkv_harness.workloads.owners.scripts.script import Cast
+from dkv_harness.workloads.owners.wire import request
+from dkv_harness.workloads.side_client import Exercised, RunContext
+
+PREFIX = "replies/"
+AT_ONCE_MAX = 96
+"""The most trials at a time. A trial sleeps for nearly all of its few seconds."""
+FILES_PER_TRIAL = 40
+"""Open files for a trial's ports and connections, and its share of those that the rest of the run needs."""
+START_EVERY_S = 0.03
+"""The least time between two starts of trials. A burst would make all of them slow."""
+CLEAN_TRIES = 3
+SHOWN_NOTES = 60
+
+
+class Replies(Scripted):
+    """The workload ``replies``. ``Bench`` explains ``has_had_faults``, and ``folder`` is the run's directory."""
+
+    name = REPLIES.check
+    prefix = PREFIX
+
+    def __init__(
+        self,
+        system: DkvSystem,
+        plan: Plan,
+        clock: Callable[[], float],
+        *,
+        is_sharded: bool,
+        clocks_right_until_s: float,
+        has_had_faults: Callable[[], bool],
+        folder: Path,
+    ) -> None:
+        super().__init__(system, plan, clock, is_sharded=is_sharded, clocks_right_until_s=clocks_right_until_s)
+        self._has_had_faults = has_had_faults
+        self._folder = folder
+        self._pulse = Pulse(self._shared.clock)
+        self._numbers = itertools.count(1)
+        self._starting = asyncio.Lock()
+        self._promises = Counter[str]()
+        self._inconclusive = Counter[str]()
+        self._trials = dict.fromkeys(("planned", "tried", "conclusive"), 0)
+        self._uncounted: list[Trial] = []
+        """The clean trials that have not passed. Their programs have no other trials."""
+
+    @property
+    def promises(self) -> dict[str, int]:
+        return dict(self._promises)
+
+    def exercised(self) -> Exercised:
+        return Exercised(promises=self.promises, inconclusive=self._inconclusive, trials=self._trials)
+
+    def check(self) -> Check:
+        if self._violation is not None:
+            return self._violation
+        sentence = "{tried} of {planned} trials were tried".format_map(self._trials)
+        if self._inconclusive:
+            sentence += f" (inconclusive: {', '.join(f'{why} {count}' for why, count in self._inconclusive.items())})"
+        if self._uncounted:
+            sentence += f", and the replies of these were not counted: {', '.join(t.name for t in self._uncounted)}"
+        if self._trials["conclusive"]:
+            return Check(name=self.name, validity=Validity.VALID, sentence=sentence, detail=dict(self._trials))
+        sentence = f"no trial was conclusive, so use fewer faults or a lower --rate: {sentence}"
+        return Check(name=self.name, validity=Validity.UNKNOWN, sentence=sentence, detail=dict(self._trials))
+
+    async def run(self, context: RunContext) -> None:
+        self._start_clock()
+        self._tasks = [context.tasks.create_task(self._try_all())]
+        await asyncio.sleep(self._plan.duration_s - self._run_clock())
+
+    async def after_reads(self, context: RunContext) -> None:
+        """Let the last trials end, and delete their keys, since a TTL would keep the cluster's Raft logs growing."""
+        context.announce("waiting for the last trials")
+        await asyncio.wait(self._tasks, timeout=TRIAL_S_MAX)
+        self._tasks[0].cancel()
+        await asyncio.wait(self._tasks)
+        if self._violation is None:
+            await self._session("end").send(request("DELETE", "/v1/kv", prefix=PREFIX))
+
+    async def _try_all(self) -> None:
+        at_once = max(1, min(AT_ONCE_MAX, linux.allow_most_files() // FILES_PER_TRIAL))
+        async with cast_for(self._system) as cast, asyncio.TaskGroup() as group:
+            beating = group.create_task(self._pulse.keep_beating())
+            trials = await self._list_trials(cast, at_once)
+            self._trials["planned"] = len(trials)
+            waiting = iter(trials)
+            await asyncio.wait([group.create_task(self._keep_trying(cast, waiting)) for _ in range(at_once)])
+            beating.cancel()
+
+    async def _list_trials(self, cast: Cast, at_once: int) -> list[Trial]:
+        """Count each program's replies in a clean trial, and return the other trials in the seed's order."""
+        if TRIAL in self._plan.mix:
+            return [Trial.named(self._plan.mix[TRIAL], PROGRAMS)]
+        room = asyncio.Semaphore(at_once)
+
+        async def count_replies(clean: Trial) -> int:
+            for _ in range(CLEAN_TRIES):
+                async with room:
+                    bench = await self._try(cast, clean)
+                if not bench.findings.inconclusive:
+                    self._uncounted.remove(clean)
+                    return bench.replies
+            return 0
+
+        cleans = clean_trials(PROGRAMS)
+        self._uncounted = [*cleans]
+        async with asyncio.TaskGroup() as group:
+            counts = [group.create_task(count_replies(clean)) for clean in cleans]
+        trials = [
+            trial
+            for clean, count in zip(cleans, counts, strict=True)
+            for reply in range(1, count.result() + 1)
+            for trial in clean.failing(reply)
+        ]
+        return sorted(trials, key=lambda trial: self._rng(trial.name).random())  # Other counts keep this order.
+
+    async def _keep_trying(self, cast: Cast, waiting: Iterator[Trial]) -> None:
+        """Run trials until the load ends. The first one runs in any case, so that a short run tries some."""
+        for trial in waiting:
+            if self._violation is not None:
+                return
+            findings = (await self._try(cast, trial)).findings
+            self._trials["tried"] += 1
+            self._trials["conclusive"] += not findings.inconclusive
+            if self._run_clock() >= self._plan.duration_s:
+                return
+
+    async def _try(self, cast: Cast, trial: Trial) -> Bench:
+        async with self._starting:
+            await asyncio.sleep(START_EVERY_S)
+        bench = Bench(trial, self._session(str(next(self._numbers))), cast, self._pulse, self._has_had_faults)
+        await bench.run()
+        findings = bench.findings
+        self._promises.update({f"{promise} ({trial.client})": count for promise, count in findings.counts.items()})
+        self._inconclusive.update(findings.inconclusive)
+        if findings.broken is not None and self._violation is None:
+            self._report_trial(bench, findings.broken)
+        return bench
+
+    def _report_trial(self, bench: Bench, broken: Broken) -> None:
+        broken.evidence = bench.session.notes[-SHOWN_NOTES:]
+        key = bench.session.key_in(str(broken))
+        command = shlex.join(["dkv-harness", "chaos", "--replay", str(self._folder), "--trial", bench.trial.name])
+        lines = shown(broken.evidence, broken.evidence, key, bench.prefix)
+        self._report(broken, key, [*lines, f"  repeat only this trial: {command}"])
+        assert self._violation is not None, "the violation was not recorded"
+        self._violation = replace(self._violation, sentence=f"{bench.trial}, and {broken}")

@@ -1,0 +1,124 @@
+"""Each mutant of ``unlucky_moments`` is found by the check that is named for it: a trial of ``replies``, or a test.
+
+Some mutants of the clients show that the other judges of ``replies`` can fail too. A slow machine makes a trial
+inconclusive or moves its reply, and the test then runs it again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import math
+import shlex
+import sys
+import time
+from contextlib import AsyncExitStack, closing
+from pathlib import Path
+
+import pytest
+from dkv_harness.faults.plan.drawing import draw
+from dkv_harness.faults.plan.plan import with_trial
+from dkv_harness.history.records import Validity
+from dkv_harness.workloads.owners.model.promises import Promise, ServicePromise
+from dkv_harness.workloads.owners.replies.workload import Replies
+from dkv_harness.workloads.side_client import RunContext
+
+from dkv.client import AsyncClient
+from tests.dkv.api import test_next_leader
+from tests.dkv.api.conftest import start_edge  # noqa: F401 - a fixture
+from tests.dkv.client import test_standbys
+from tests.dkv.client.streaming import ManualNodes, driver
+from tests.sim.shards import test_outage_stories
+from tests.sim.shards.rules import Broken
+from tests.zoo.clients import CLIENTS
+from tests.zoo.unlucky_moments import UNLUCKY_MOMENTS
+
+pytestmark = pytest.mark.plain
+
+TRIES = 10
+IN_NODE = "retry-gets-successors-grant"
+TRIALS = {
+    IN_NODE: ("AsyncClient/lock-holder/1/lost/2.5s", Promise.FENCING),
+    "late-reply-goes-to-next-call": ("AsyncClient/shared/6/late/3.5s", Promise.CLIENT_CALLS),
+    "mirror-resumes-inside-batch": ("Client/mirror/5/cut", ServicePromise.MIRROR_STATES),
+    "held-during-outage": ("Client/lock-holder/2/late/2.5s", ServicePromise.ONE_HOLDER),
+    "campaign-drops-label": ("AsyncClient/leader", ServicePromise.LEADER),
+    "incr-adds-one": ("Client/counter/2/cut", Promise.IDS),
+}
+"""The trial that finds each mutant, and the promise that it sees broken."""
+RUNS = itertools.count()
+
+
+async def check_of(system, trial):
+    plan, _ = draw(seed=1, duration_s=0.01, nodes=1, kinds=(), workload="replies", clients=1, rate=1)
+    began_s = time.monotonic()
+    replies = Replies(
+        system,
+        with_trial(plan, trial),
+        lambda: time.monotonic() - began_s,
+        is_sharded=False,
+        clocks_right_until_s=math.inf,
+        has_had_faults=lambda: False,
+        folder=Path("runs/1"),
+    )
+    replies.prefix += f"{next(RUNS)}/"
+    async with asyncio.TaskGroup() as group:
+        context = RunContext(group, AsyncExitStack(), (), print)
+        await replies.run(context)
+        await replies.after_reads(context)
+        await replies.stop()
+    return replies.check()
+
+
+@pytest.fixture(scope="module")
+def system(dkv_cluster_factory):
+    """The node's mutant acts only on a retried request for a lock, so the other trials can share the node."""
+    node = shlex.join([sys.executable, "-m", "tests.zoo.node", "--mutant", IN_NODE, "serve"])
+    with dkv_cluster_factory(n=1, node_command=node) as cluster:
+        yield cluster._target.system
+
+
+@pytest.mark.slow
+@pytest.mark.breaks_connections
+@pytest.mark.parametrize("name", TRIALS)
+def test_a_trial_finds_its_mutant(name, system):
+    trial, promise = TRIALS[name]
+    with (UNLUCKY_MOMENTS | CLIENTS)[name].applied():
+        for _ in range(TRIES):
+            check = asyncio.run(check_of(system, trial))
+            if check.detail.get("promise") == promise:
+                break
+    assert check.detail.get("promise") == promise, check.sentence
+    assert check.sentence.startswith(f"{trial.partition('/')[0]}, ")
+    assert any("reply 1" in line for line in check.last_operations)
+    assert check.last_operations[-1].endswith(f"dkv-harness chaos --replay runs/1 --trial {trial}")
+
+
+@pytest.mark.slow
+def test_a_run_whose_trials_are_all_inconclusive_is_undecided(system):
+    check = asyncio.run(check_of(system, "Client/set/99/cut"))
+    assert (check.validity, check.detail) == (Validity.UNKNOWN, {"planned": 1, "tried": 1, "conclusive": 0})
+
+
+@pytest.mark.asyncio
+async def test_a_change_of_leader_finds_the_elected_forwarder_that_drops_its_id(start_edge):  # noqa: F811
+    test = test_next_leader.test_a_forwarded_write_is_applied_once_whoever_is_elected
+    with UNLUCKY_MOMENTS["elected-forwarder-drops-id"].applied(), pytest.raises(AssertionError, match="'2'"):
+        await test(start_edge, "forwarder", True, "increment")
+
+
+def test_an_outage_at_each_step_finds_the_settlement_without_all_votes():
+    test = test_outage_stories.test_a_write_is_atomic_at_whichever_step_a_group_fails
+    with UNLUCKY_MOMENTS["settles-without-all-votes"].applied(), pytest.raises(Broken):
+        test(3, False, False)
+
+
+def test_a_broken_stream_finds_the_quiet_watch_that_keeps_its_old_cursor():
+    test = test_standbys.test_a_quiet_watch_resumes_at_its_last_heartbeat
+    with (
+        UNLUCKY_MOMENTS["quiet-watch-keeps-old-cursor"].applied(),
+        closing(ManualNodes(3)) as nodes,
+        driver(AsyncClient, nodes.addresses) as made,
+        pytest.raises(AssertionError, match="from=t1"),
+    ):
+        test(test_standbys.Scene(nodes, made), "closed", True)
