@@ -24,6 +24,7 @@ from dkv_harness.workloads.owners.replies.workload import Replies
 from dkv_harness.workloads.side_client import RunContext
 
 from dkv.client import AsyncClient
+from dkv.client.locking.locks import Tenure
 from tests.dkv.api import test_next_leader
 from tests.dkv.api.conftest import start_edge  # noqa: F401 - a fixture
 from tests.dkv.client import test_standbys
@@ -31,17 +32,25 @@ from tests.dkv.client.streaming import ManualNodes, driver
 from tests.sim.shards import test_outage_stories
 from tests.sim.shards.rules import Broken
 from tests.zoo.clients import CLIENTS
+from tests.zoo.mutant import Mutant, edit
 from tests.zoo.unlucky_moments import UNLUCKY_MOMENTS
 
 pytestmark = pytest.mark.plain
 
 TRIES = 10
 IN_NODE = "retry-gets-successors-grant"
+STALE_GRANT = Mutant(
+    "stale-grant-is-used",
+    "A block begins with a grant that has expired on its way.",
+    (edit(Tenure, "_asking", (" or not self._is_fresh():", ":")),),
+)
+MUTANTS = UNLUCKY_MOMENTS | CLIENTS | {STALE_GRANT.name: STALE_GRANT}
 TRIALS = {
     IN_NODE: ("AsyncClient/lock-holder/1/lost/2.5s", Promise.FENCING),
     "late-reply-goes-to-next-call": ("AsyncClient/shared/6/late/3.5s", Promise.CLIENT_CALLS),
     "mirror-resumes-inside-batch": ("Client/mirror/5/cut", ServicePromise.MIRROR_STATES),
     "held-during-outage": ("Client/lock-holder/2/late/2.5s", ServicePromise.ONE_HOLDER),
+    STALE_GRANT.name: ("AsyncClient/lock-holder/1/late/2.5s", Promise.CLIENT_LOCKS),
     "campaign-drops-label": ("AsyncClient/leader", ServicePromise.LEADER),
     "incr-adds-one": ("Client/counter/2/cut", Promise.IDS),
 }
@@ -83,7 +92,7 @@ def system(dkv_cluster_factory):
 @pytest.mark.parametrize("name", TRIALS)
 def test_a_trial_finds_its_mutant(name, system):
     trial, promise = TRIALS[name]
-    with (UNLUCKY_MOMENTS | CLIENTS)[name].applied():
+    with MUTANTS[name].applied():
         for _ in range(TRIES):
             check = asyncio.run(check_of(system, trial))
             if check.detail.get("promise") == promise:

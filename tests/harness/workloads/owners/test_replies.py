@@ -94,17 +94,16 @@ def test_a_scan_has_each_lasting_key_once_and_in_order(found, is_complete, objec
 
 
 @pytest.mark.parametrize(
-    ("token", "earlier", "is_held", "objection"),
+    ("token", "earlier", "objection"),
     [
-        (5, [], True, ""),
-        (5, [3], True, ""),
-        (5, [7], False, ""),
-        (5, [7], True, "a block got token 5 after another got 7"),
-        (5, [5], False, "two blocks got token 5"),
+        (5, [], ""),
+        (5, [3], ""),
+        (5, [3, 7], "a block got token 5 after another got 7"),
+        (5, [5], "two blocks got token 5"),
     ],
 )
-def test_fencing_tokens_grow_from_block_to_block(token, earlier, is_held, objection):
-    assert judges.of_tokens(token, earlier, is_held=is_held) == objection
+def test_fencing_tokens_grow_from_block_to_block(token, earlier, objection):
+    assert judges.of_token(token, earlier) == objection
 
 
 @pytest.mark.parametrize(

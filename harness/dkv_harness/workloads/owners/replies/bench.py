@@ -39,8 +39,8 @@ TRIAL_S_MAX = 60.0
 NEVER_CAME = "fewer replies than in the clean trial"
 
 _LINK_FAULTS = {Fate.LATE: CUT, Fate.LOST: LOSE_REPLIES}
-_BACKGROUND = (b"/nodes", b"/leader", b"/status", b"/readyz", b"/v1/shards")
-"""The requests with which a client explores the cluster. They come at random times, so they are not counted."""
+_BACKGROUND = (b"/nodes", b"/leader", b"/status", b"/readyz", b"/v1/shards", b"/v1/count")
+"""The requests with which a client explores the cluster, and that of a round. They are neither counted nor shown."""
 
 
 class Findings(Tally):
@@ -70,6 +70,7 @@ class Bench(Script):
     ) -> None:
         self.findings = Findings()
         super().__init__(replace(session, shared=replace(session.shared, tally=self.findings)), cast)
+        self._unshown = Session(self.shared, self.prefix, self.rng)
         self.trial = trial
         self.rival = cast.admin
         self.pulse = pulse
@@ -150,7 +151,7 @@ class Bench(Script):
     async def _is_served(self) -> bool:
         await asyncio.sleep(ROUND_S)
         with suppress(DkvError):
-            await self.client.call(self.session, self.client.api.get, self.prefix)
+            await self.client.call(self._unshown, self.client.api.count, self.prefix)
             return not self.has_had_faults()
         return False
 

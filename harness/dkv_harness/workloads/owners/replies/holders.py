@@ -20,6 +20,8 @@ KEY_TTL_S = 4.0
 """It is longer than a call's timeout, so that a call can fail while the key lives on."""
 RIVAL_TTL_S = 10.0
 RIVAL_HOLDS_S = 0.4
+REPLY_S = 0.1
+"""The time in which a client reads a late reply, and the tolerance for a TTL that a node reports."""
 HELD_SHARE = 0.5
 """A clean trial stays in its block for this share of the TTL, which includes one renewal."""
 CLIENT = "the client"
@@ -78,8 +80,9 @@ class Contest:
             hold = await bench.waited(stack.enter_async_context(bench.client.holding(lock)))
             block = self._begin(CLIENT, hold.held)
             await asyncio.sleep(HELD_SHARE * LOCK_TTL_S)
-            await bench.outlast(LOCK_TTL_S)
-            await self._check_holder(block)
+            for after_s in (REPLY_S, LOCK_TTL_S):
+                await bench.outlast(after_s)
+                await self._check_holder(block)
             if block.is_overtaken:
                 sentence = f"{self._name!r} had passed to the rival, but on_lost was not called"
                 await bench.expect_soon(ServicePromise.ON_LOST, told.is_set, sentence)
@@ -114,16 +117,15 @@ class Contest:
     def _begin(self, who: str, held: Any) -> Block:
         """Judge the start of a block. All holders are in this process, so they can be compared at one instant."""
         bench = self._bench
-        block = Block(who, held, held.token)
-        is_held = held.is_held
-        bench.note(f"{who} enters its block", f"token {block.token}, is_held {is_held}")
         bench.rely_on_clocks()
-        tokens = [each.token for each in self._blocks]
-        bench.expect_none(Promise.FENCING, judges.of_tokens(block.token, tokens, is_held=is_held))
         if bench.pulse.is_steady_since(bench.clock() - LOCK_TTL_S):
-            bench.expect_that(Promise.CLIENT_LOCKS, is_held, f"{who} entered its block without holding {self._name!r}")
+            sentence = f"{who} entered its block, but is_held was false for {self._name!r}"
+            bench.expect_that(Promise.CLIENT_LOCKS, held.is_held, sentence)
+        block = Block(who, held, held.token)  # If the lock is already lost, this ends the trial as inconclusive.
+        bench.note(f"{who} enters its block", f"token {block.token}")
+        bench.expect_none(Promise.FENCING, judges.of_token(block.token, [each.token for each in self._blocks]))
         for earlier in self._blocks:
-            if earlier.is_open and earlier.token < block.token:
+            if earlier.is_open:
                 earlier.is_overtaken = True
                 sentence = f"two clients hold {self._name!r}, with the tokens {earlier.token} and {block.token}"
                 bench.expect_that(ServicePromise.ONE_HOLDER, not earlier.held.is_held, sentence)
@@ -132,12 +134,19 @@ class Contest:
         return block
 
     async def _check_holder(self, block: Block) -> None:
-        """Check that the cluster names the block's holder, if that still says that it holds the lock."""
+        """Check that the cluster agrees with a block that counts on the lock: on the holder, and on the time left."""
+        bench = self._bench
+        held_until = block.held.held_until
         holder = await self._holder()
-        if block.held.is_held:
-            promise = ServicePromise.LEADER if self._is_election else Promise.LOCK_HOLDER
-            found = holder and (holder.label, holder.token)
-            self._bench.expect(promise, f"the holder of {self._name!r}", found, (block.label, block.token))
+        left_s = held_until - locks.now()
+        if left_s <= 0:
+            return
+        promise = ServicePromise.LEADER if self._is_election else Promise.LOCK_HOLDER
+        found = holder and (holder.label, holder.token)
+        bench.expect(promise, f"the holder of {self._name!r}", found, (block.label, block.token))
+        if not bench.has_had_faults():
+            sentence = f"{block.label} counted on {self._name!r} for {left_s:.2f} s, but it had {holder.ttl} s left"
+            bench.expect_that(ServicePromise.ONE_HOLDER, left_s <= holder.ttl + REPLY_S, sentence)
 
     async def _holder(self) -> Any:
         rival = self._bench.rival

@@ -49,14 +49,11 @@ def of_scan(found: Sequence[str], lasting: Sequence[str], *, is_complete: bool) 
     return next((f"a scan skipped {key!r}" for key in due if key not in found), "")
 
 
-def of_tokens(token: int, earlier: Sequence[int], *, is_held: bool) -> str:
-    """Judge the fencing token of a block that begins after those with the ``earlier`` tokens.
-
-    On a slow machine a block may be seen to begin after its successor. But it then no longer ``is_held``.
-    """
+def of_token(token: int, earlier: Sequence[int]) -> str:
+    """Judge the fencing token of a block that begins after those with the ``earlier`` tokens."""
     if token in earlier:
         return f"two blocks got token {token}"
-    if is_held and token < max(earlier, default=0):
+    if token < max(earlier, default=0):
         return f"a block got token {token} after another got {max(earlier)}"
     return ""
 

@@ -28,14 +28,13 @@ from dkv_harness.workloads.owners.wire import request
 from dkv_harness.workloads.side_client import Exercised, RunContext
 
 PREFIX = "replies/"
-AT_ONCE_MAX = 96
+AT_ONCE_MAX = 112
 """The most trials at a time. A trial sleeps for nearly all of its few seconds."""
-FILES_PER_TRIAL = 40
+FILES_PER_TRIAL = 30
 """Open files for a trial's ports and connections, and its share of those that the rest of the run needs."""
 START_EVERY_S = 0.03
 """The least time between two starts of trials. A burst would make all of them slow."""
 CLEAN_TRIES = 3
-SHOWN_NOTES = 60
 
 
 class Replies(Scripted):
@@ -162,7 +161,7 @@ class Replies(Scripted):
         return bench
 
     def _report_trial(self, bench: Bench, broken: Broken) -> None:
-        broken.evidence = bench.session.notes[-SHOWN_NOTES:]
+        broken.evidence = bench.session.notes
         key = bench.session.key_in(str(broken))
         command = shlex.join(["dkv-harness", "chaos", "--replay", str(self._folder), "--trial", bench.trial.name])
         lines = shown(broken.evidence, broken.evidence, key, bench.prefix)
