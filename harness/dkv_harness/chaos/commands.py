@@ -22,6 +22,7 @@ import msgspec
 
 from dkv.errors import NodeExit
 from dkv.notation import counted
+from dkv.runtime.memory import memory_bytes
 from dkv_harness.chaos import budget, offers, origin, seeds
 from dkv_harness.chaos.backups import backups_for
 from dkv_harness.chaos.coverage import Coverage, Scope
@@ -55,7 +56,7 @@ from dkv_harness.faults.disk import mounts
 from dkv_harness.faults.injectors.network_kernel import KernelNetwork, enter_namespace, is_inside, obstacle
 from dkv_harness.faults.plan.dealing import LOW_RATE, Deal, Dealer, Focus, Size
 from dkv_harness.faults.plan.drawing import draw
-from dkv_harness.faults.plan.operations import clients_for
+from dkv_harness.faults.plan.operations import check_memory, clients_for
 from dkv_harness.faults.plan.plan import Pair, Plan, with_clients, with_episodes, with_steps
 from dkv_harness.faults.plan.step_drawing import draw_episodes, interruptions
 from dkv_harness.faults.plan.workloads import CLIENT, REGISTER, SERVICE, WORKLOADS, Calls
@@ -351,6 +352,7 @@ def _draw(options: dict[str, Any], workload: str, settings: Mapping[str, int | s
     system = options["system"]
     adapter = None if system == "dkv" else registry.find(system)
     usual = adapter.fault_settings if adapter else settings or {}
+    check_memory(more["rate"], more["duration_s"], memory_bytes())
     return draw(
         workload=workload,
         system=system,

@@ -37,6 +37,7 @@ from dkv_harness.faults.plan.plan import (
     PlannedOperation,
     described,
 )
+from dkv_harness.faults.plan.timetable import Timetable
 from dkv_harness.faults.plan.workloads import LOCK, OWNERS, SERVICE, WATCH
 from dkv_harness.faults.schedules.damaged_election import DamagedElection
 from dkv_harness.interfaces import Ability
@@ -75,6 +76,8 @@ RECOVER_S = 1.8
 """The time allowed for a restart: a node needs a second of processor time, and must then catch up on the log."""
 MEND_S = 4.0
 """The time allowed for a node with damaged files to start, rejoin the cluster and become a voter again."""
+REACH_S = max(RECOVER_S, MEND_S) + 1.0
+"""Faults that are further apart than this do not restrict each other. The extra second covers the rounding of times."""
 TOTAL_S_MAX = 4.0
 """The longest planned total outage, not counting the restart of all nodes."""
 SHORTEST_S = 0.2
@@ -189,24 +192,24 @@ def schedule(
 
     All lie between the warm-up and ``end_s``. ``lasting_s`` replaces the drawn durations.
     """
-    faults = list(fixed)
+    planned = Timetable(fixed)
     now = WARM_UP_S
     epoch = -1
-    due = [AddGroup.name] if mix.epochs and AddGroup.name in mix.epochs[0] else []
+    due = deque([AddGroup.name] if mix.epochs and AddGroup.name in mix.epochs[0] else [])
     while mix.epochs and now < end_s - SHORTEST_S:
         if mix.epoch(now) > epoch:
             epoch = mix.epoch(now)
-            due = _one_of_each(rng, mix.epochs[epoch]) + due
+            due.extendleft(reversed(_one_of_each(rng, mix.epochs[epoch])))
         is_due = len(due) > 0
         kind = due.pop() if is_due else _drawn(rng, mix.epochs[epoch])
         draft = KINDS[kind].draw(rng, cluster)
-        fault = _fitting(kind, replace(draft, duration_s=lasting_s or draft.duration_s), cluster, faults, now, end_s)
+        fault = _fitting(kind, replace(draft, duration_s=lasting_s or draft.duration_s), cluster, planned, now, end_s)
         if fault is not None:
-            faults.append(fault)
+            planned.add(fault)
         elif is_due:
-            due.insert(0, kind)  # Try it again later.
+            due.appendleft(kind)  # Try it again later.
         now = milli(now + max(0.05, rng.expovariate(1.0 / mix.gap_s)))
-    return _numbered(faults)
+    return _numbered(planned.faults)
 
 
 def _numbered(faults: Sequence[Fault]) -> tuple[Fault, ...]:
@@ -241,7 +244,8 @@ def dealt_schedule(
     unavailable: it would always fit, and would slow down the whole run. Shard moves are mild too, but are repeated,
     because they should overlap every other fault.
     """
-    faults = list(fixed)
+    planned = Timetable(fixed)
+    last_ends_s = {fault.kind: fault.end_s for fault in sorted(fixed, key=lambda fault: fault.end_s)}
     waiting = deque(kinds)
     turns = Counter(first_turns)
     mild: dict[str, Draft] = {}
@@ -254,16 +258,17 @@ def dealt_schedule(
         if not (lost or kind.awaits_join or isinstance(kind, Moves)):
             mild[kind.name] = replace(draft, duration_s=duration_s if lasting_s else min(duration_s, MILD_S_MAX))
             continue
-        start_s = max((fault.end_s for fault in faults if fault.kind == kind.name), default=WARM_UP_S)
-        start_s += rng.uniform(*GAP_S)
+        start_s = last_ends_s.get(kind.name, WARM_UP_S) + rng.uniform(*GAP_S)
         while end_s - start_s >= max(SHORTEST_S, min(duration_s, end_s) / 2):
             fault = _placed(draft, kind.name, 0, milli(start_s), milli(min(duration_s, end_s - start_s)))
-            if fits(fault, faults, cluster):
-                faults.append(fault)
+            if fits(fault, planned.near(fault.start_s - REACH_S, fault.end_s + REACH_S), cluster):
+                planned.add(fault)
+                last_ends_s[kind.name] = fault.end_s
                 if not kind.awaits_join:
                     waiting.append(kind.name)
                 break
             start_s += SHORTEST_S
+    faults = [*planned.faults]
     for name, draft in mild.items():
         starts_s = (milli(rng.uniform(WARM_UP_S, end_s - draft.duration_s)) for _ in range(MILD_PLACES))
         places = (_placed(draft, name, 0, start_s, milli(draft.duration_s)) for start_s in starts_s)
@@ -343,18 +348,19 @@ def _one_of_each(rng: random.Random, weights: dict[str, float]) -> list[str]:
 
 
 def _fitting(
-    kind: str, draft: Draft, cluster: ClusterShape, faults: Sequence[Fault], now: float, end_s: float
+    kind: str, draft: Draft, cluster: ClusterShape, planned: Timetable, now: float, end_s: float
 ) -> Fault | None:
     """Return the fault ``draft`` with the earliest start time from ``now`` on at which it is compatible with
-    ``faults``.
+    the ``planned`` faults.
 
     Return None if there is no such time within WAIT_S_MAX.
     """
     limit_s = TOTAL_S_MAX if KINDS[kind].lost(draft, cluster) > cluster.spare else end_s
+    faults = planned.near(now - REACH_S, min(now + WAIT_S_MAX + draft.duration_s, end_s) + REACH_S)
     ends = [milli(other.end_s + recover_s) for other in faults for recover_s in (0.0, RECOVER_S)]
     ends += [milli(other.end_s + MEND_S) for other in faults if KINDS[kind].excludes(KINDS[other.kind])]
     for start_s in (now, *sorted(end for end in ends if now < end <= now + WAIT_S_MAX)):
-        fault = _placed(draft, kind, len(faults) + 1, start_s, milli(min(draft.duration_s, limit_s, end_s - start_s)))
+        fault = _placed(draft, kind, 0, start_s, milli(min(draft.duration_s, limit_s, end_s - start_s)))
         if fault.duration_s >= SHORTEST_S and fits(fault, faults, cluster):
             return fault
     return None

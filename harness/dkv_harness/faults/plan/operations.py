@@ -27,6 +27,8 @@ CLIENT_RATE = 30.0
 
 The default number of clients is the run's rate divided by this value, kept within the range CLIENTS.
 """
+OPERATION_BYTES = 200
+"""The memory that one operation takes while a plan is drawn and written."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,6 +79,16 @@ def operations(rng: random.Random, mix: Mix, clients: int, rate: float, duration
         time_s = milli((number + rng.random()) / rate)
         drawn.append(PlannedOperation(time_s, client, f, slot.key, _value(f, number)))
     return drawn
+
+
+def check_memory(rate: float, duration_s: float, memory_bytes: int) -> None:
+    """Raise UsageError if the operations of such a run alone would not fit into ``memory_bytes``."""
+    count = int(rate * duration_s)
+    if count * OPERATION_BYTES > memory_bytes:
+        raise UsageError(
+            f"the plan would have {count:,} operations, which need about {count * OPERATION_BYTES / 2**30:,.1f} GiB, "
+            f"but the memory is {memory_bytes / 2**30:,.1f} GiB: lower --time or --rate, or use --budget for short runs"
+        )
 
 
 def _fresh_keys(mix: Mix) -> Callable[[], _Slot]:

@@ -252,3 +252,20 @@ def test_the_lock_workload_pauses_the_leader_for_longer_than_a_locks_ttl(kinds: 
     plan, _ = draw(seed=1, duration_s=60, nodes=3, kinds=kinds, workload="lock", clients=1, rate=1)
     long = ("pause", ("leader",), drawing.OUTLASTING_S)
     assert [each.start_s for each in plan.faults if (each.kind, each.targets, each.duration_s) == long] == starts_s
+
+
+@pytest.mark.parametrize("is_dealt", [False, True])
+def test_the_planner_looks_only_at_nearby_faults_and_gets_the_same_plan(monkeypatch, is_dealt: bool) -> None:
+    def plan() -> Plan:
+        kinds = possible(chosen(["kill", "pause", "corruption"]), ALL, 5)
+        return draw(
+            seed=1, duration_s=200, nodes=5, kinds=kinds, workload="lock", clients=1, rate=1, is_dealt=is_dealt
+        )[0]
+
+    seen = []
+    fits = drawing.fits
+    monkeypatch.setattr(drawing, "fits", lambda *given: seen.append(len(given[1])) or fits(*given))
+    quickly = plan()
+    assert max(seen) < len(quickly.faults) / 2
+    monkeypatch.setattr(drawing.Timetable, "near", lambda timetable, *_: timetable.faults)
+    assert plan() == quickly
