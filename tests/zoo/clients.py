@@ -15,6 +15,7 @@ from dkv.client.locking.locks import LockLease, Tenure
 from dkv.client.locking.renewals import Renewals
 from dkv.client.mirrors.followers import Follower
 from dkv.client.mirrors.following import Following
+from dkv.client.watches.failover import Failover
 from dkv.client.watches.watch_aio import AsyncWatch
 from dkv.client.watches.watch_sync import Watch
 from tests.zoo.mutant import Mutant, Patch, edit, put, wrap
@@ -95,6 +96,12 @@ _add(
     edit(Watch, "_keep", ("if event is not None]", "if event is not None and self._watching.is_for_mirror]")),
 )
 _add(
+    ServicePromise.WATCH_MOVES,
+    "watch-stays-at-silent-node",
+    "A watch whose node falls silent only tries that node again, although the others can be reached.",
+    edit(Failover, "choose", ("return node,", "return self._current,")),
+)
+_add(
     ServicePromise.WATCH_TROUBLE,
     "watch-without-trouble",
     "A watch never has trouble, so a health check passes during an outage.",
@@ -130,6 +137,12 @@ _add(
     "mirror-ignores-changes",
     "A mirror keeps the keys of its first load.",
     edit(Following, "_loading_and_following", ("if changes.events:", "if False:")),
+)
+_add(
+    ServicePromise.MIRROR_SAVES,
+    "cache-is-not-saved",
+    "A mirror never saves its keys, so a service cannot start during an outage.",
+    put(Follower, "_save", lambda *_: None),
 )
 _add(
     ServicePromise.MIRROR_CACHE,

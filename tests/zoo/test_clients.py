@@ -58,11 +58,13 @@ SCRIPTS = {
     "held-during-outage": phases(OUTAGE),
     "failover-with-old-cursor": phases(Service.catch_up, partial(Service.release_during, fault=CUT), kind=Client),
     "watch-drops-events": phases(Service.catch_up, kind=Client),
+    "watch-stays-at-silent-node": phases(partial(Service.release_during, fault=CUT)),
     "watch-without-trouble": phases(OUTAGE, kind=Client),
     "watch-keeps-trouble": phases(OUTAGE, Service.recover),
     "rescan-keeps-deleted-keys": phases(OUTAGE, Service.recover, history_changes=HISTORY_CHANGES),
     "mirror-shows-first-load-again": phases(*[Service.catch_up] * 3),
     "mirror-ignores-changes": phases(Service.catch_up),
+    "cache-is-not-saved": phases(OUTAGE),
     "cache-is-not-read": phases(OUTAGE, kind=Client),
     "mirror-without-trouble": phases(OUTAGE),
     "mirror-keeps-trouble": phases(OUTAGE, Service.recover, kind=Client),
@@ -114,7 +116,8 @@ def system(dkv_cluster_factory):
 @pytest.mark.breaks_connections
 @pytest.mark.parametrize("name", SCRIPTS)
 def test_a_mutant_of_the_clients_breaks_its_promise(name, system, monkeypatch):
-    monkeypatch.setitem(patience.BOUNDS_S, BREAKS[name], 0.8)
+    if BREAKS[name] is not ServicePromise.WATCH_MOVES:  # A sound watch would miss the short bound too.
+        monkeypatch.setitem(patience.BOUNDS_S, BREAKS[name], 0.8)
     monkeypatch.setitem(service_script.LASTING_S, SLOW, 0.1)
     monkeypatch.setattr(watching, "HEARTBEATS_LATE", 0.3)
     monkeypatch.setattr(watching, "WELL_S", 0.3)

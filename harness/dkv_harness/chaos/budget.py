@@ -10,13 +10,15 @@ Invariants:
 The time may run out after a run's cluster has recovered, but before the run has a verdict. Such a run is reported as
 left out, and normally does not affect the result. Otherwise the exit code would depend on the moment at which the
 budget happens to end. It makes the series undecided only if it was the first run, or if it hung.
+
+A run whose services checked no promise is left out too, unless no other run makes up for it.
 """
 
 from __future__ import annotations
 
 import math
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from statistics import median
@@ -29,9 +31,10 @@ from dkv_harness.errors import Undecided, UsageError
 from dkv_harness.experiment import checks
 from dkv_harness.experiment.files import PLAN, load_plan
 from dkv_harness.faults.plan.dealing import Deal, Dealer
-from dkv_harness.faults.plan.workloads import WORKLOADS
+from dkv_harness.faults.plan.workloads import SERVICE, WORKLOADS
 from dkv_harness.history.records import Check, Validity, Verdict
 from dkv_harness.runtime.terminal import clean
+from dkv_harness.workloads.owners.service.workload import LEFT_S_MIN
 
 RESERVE_S = 7.0
 """The part of a time budget that no run may use. It covers Python's startup, stopping the nodes, and the summary."""
@@ -80,9 +83,30 @@ class Budget:
 
     def series(self) -> Series:
         title = f"a budget of {_minutes(self.budget_s)} with --seed {self.dealer.seed}, one line per run"
-        return Series(
-            title, self._attempts(), self.coverage, self._place, seed=self.dealer.seed, spending=self._spending
-        )
+        attempts = self._without_idle_services(self._attempts())
+        return Series(title, attempts, self.coverage, self._place, seed=self.dealer.seed, spending=self._spending)
+
+    def _without_idle_services(self, attempts: Iterable[Attempt]) -> Iterator[Attempt]:
+        """Leave out the runs whose services checked no promise, since a fault may end the few scripts of one run.
+
+        One of them counts in the end if no run has checked a promise, and it had the time for a second script. It also
+        counts if no other run does.
+        """
+        idle: list[Attempt] = []
+        has_results = False
+        for attempt in attempts:
+            if _undecided_checks(attempt) == {SERVICE.check}:
+                idle.append(attempt)
+                self.coverage.dropped[attempt.seed] = _doubt(attempt)
+                self.coverage.unjudged.append(f"seed {attempt.seed} ({attempt.varied}): {_doubt(attempt)}")
+            else:
+                has_results = True
+                yield attempt
+        if idle and not self.coverage.total.workloads.get(SERVICE.name):
+            longest = max(idle, key=_elapsed_s)
+            if _elapsed_s(longest) > LEFT_S_MIN or not has_results:
+                del self.coverage.dropped[longest.seed]
+                yield longest
 
     def _spending(self) -> str:
         spent = _minutes(self.spent_s())
@@ -190,11 +214,21 @@ def _workloads_in_doubt(attempt: Attempt) -> list[str]:
 
     The list is empty if too few operations succeeded in the run as a whole, since no single workload is then to blame.
     """
-    made = attempt.outcome.checks if isinstance(attempt.outcome, Verdict) else ()
-    undecided = {check.name for check in made if check.validity is Validity.UNKNOWN}
+    undecided = _undecided_checks(attempt)
     if checks.WORK in undecided:
         return []
     return [name for name, workload in WORKLOADS.items() if workload.check in undecided]
+
+
+def _undecided_checks(attempt: Attempt) -> set[str]:
+    """Return the names of the checks that leave a run undecided."""
+    outcome = attempt.outcome
+    made = outcome.checks if isinstance(outcome, Verdict) and outcome.validity is Validity.UNKNOWN else ()
+    return {check.name for check in made if check.validity is Validity.UNKNOWN}
+
+
+def _elapsed_s(attempt: Attempt) -> float:
+    return float(attempt.outcome.statistics["elapsed_s"]) if isinstance(attempt.outcome, Verdict) else 0.0
 
 
 def _fired(attempt: Attempt) -> list[str]:

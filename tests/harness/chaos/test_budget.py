@@ -90,7 +90,8 @@ class Machine:
         faults = {kind: int(kind != self.idle_kind) for kind in plan.kinds}
         covered = {"workloads": dict.fromkeys(plan.workloads, 1), "faults": faults, "promises": {"kept": 2, "idle": 0}}
         slow = Assumption(name="minimum rate", held=False, sentence="only 3 a second")
-        verdict = checks.verdict(self.found(len(self.plans)), [slow], {"ok": 9, "elapsed_s": 1, "covered": covered})
+        statistics = {"ok": 9, "elapsed_s": plan.duration_s, "covered": covered}
+        verdict = checks.verdict(self.found(len(self.plans)), [slow], statistics)
         recorded = {name: getattr(setting, name) for name in ("cluster", "network", "backups", "fingerprint")}
         files = RunFiles(path, replace(MANIFEST, command=shlex.join(sys.argv), **recorded), *pair)
         node = Node("n1", "", "", commands=(("./store", str(files.cluster / "cluster.json")),))
@@ -305,6 +306,37 @@ def test_a_workload_that_never_gets_an_answer_leaves_the_overall_result_undecide
     unanswered = Check(name=pipelines.NAME, validity=Validity.UNKNOWN, sentence="no pipeline was answered")
     machine.found = lambda _: [unanswered] if "pipeline" in machine.plans[-1].workloads else []
     assert machine.chaos("--budget 4m --seed 1 --groups 1").exit_code == 2
+
+
+@pytest.mark.parametrize(
+    ("options", "idle_runs", "code"),
+    [
+        ("--budget 3m --workload service", 2, 0),
+        ("--budget 3m --workload service", 99, 2),
+        ("--budget 1m --workload service --time 5", 99, 2),
+        ("--budget 12m --groups 1", 99, 2),
+        ("--budget 5m --groups 1 --time 5", 99, 0),
+    ],
+)
+def test_a_budget_is_undecided_only_if_no_service_checked_a_promise_although_it_had_the_time(
+    machine: Machine, options: str, idle_runs: int, code: int
+) -> None:
+    idle = Check(name="services", validity=Validity.UNKNOWN, sentence="no promise was checked")
+
+    def found(_: int) -> list[Check]:
+        runs = sum("service" in plan.workloads for plan in machine.plans)
+        return [idle] if "service" in machine.plans[-1].workloads and runs <= idle_runs else []
+
+    machine.found = found
+    assert machine.chaos(f"{options} --seed 1").exit_code == code
+    assert "services: no promise was checked" in machine.summary
+
+
+def test_a_plan_that_cannot_fit_into_memory_is_refused(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(commands, "memory_bytes", lambda: 2**30)
+    refused = machine.chaos("--time 24h --rate 300 --faults none")
+    assert (refused.exit_code, machine.plans) == (64, [])
+    assert "25,920,000 operations" in refused.output
 
 
 def test_the_cluster_size_is_raised_to_the_minimum_that_a_requested_fault_needs(machine: Machine) -> None:

@@ -90,12 +90,15 @@ class Scripted(SideClient):
     def _passed(self) -> Check:
         promises = self.promises
         unchecked = [promise for promise, count in promises.items() if not count]
-        sentence = f"{len(promises) - len(unchecked)} of {len(promises)} promises were checked"
-        if inconclusive := self.exercised().inconclusive:
-            sentence += f" (inconclusive: {', '.join(f'{reason} {count}' for reason, count in inconclusive.items())})"
+        sentence = f"{len(promises) - len(unchecked)} of {len(promises)} promises were checked{self._inconclusive()}"
         if unchecked:
             sentence += f", but not: {'; '.join(unchecked)}"
         return Check(name=self.name, validity=Validity.VALID, sentence=sentence, detail=promises)
+
+    def _inconclusive(self) -> str:
+        """Return the end of a message that counts the inconclusive scripts by their reason, or "" if there are none."""
+        counts = ", ".join(f"{reason} {count}" for reason, count in self.exercised().inconclusive.items())
+        return counts and f" (inconclusive: {counts})"
 
     def _sessions(self, name: str) -> Iterator[Session]:
         """Yield sessions, each with a new key prefix, until the load ends or a violation is found."""

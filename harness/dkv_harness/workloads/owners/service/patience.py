@@ -16,7 +16,9 @@ FAST_S = 0.6
 """The longest round that counts. The shortest timeouts of a client's watches and renewals are 1 s."""
 BOUNDS_S = {
     ServicePromise.WATCH_CATCHES_UP: 20.0,
+    ServicePromise.WATCH_MOVES: 7.0,
     ServicePromise.MIRROR_CATCHES_UP: 25.0,
+    ServicePromise.MIRROR_SAVES: 10.0,
     ServicePromise.ON_LOST: 10.0,
     ServicePromise.KEY_RETURNS: 15.0,
     ServicePromise.WATCH_TROUBLE: 20.0,
@@ -28,7 +30,9 @@ BOUNDS_S = {
 }
 """How long a client may take for each promise. Each bound is at least twice the longest time in the manual.
 
-Those times are 9 s to leave a silent node, 10 s before a mirror loads again, and 6 s of a stream to clear ``trouble``.
+Those times are 9 s to leave a silent node, 10 s before a mirror loads again, 6 s of a stream to clear ``trouble``, and
+1 s to save a small cache. A watch with pings leaves a node in 2 s, or after a pause of up to 4 s if it has just moved.
+The bound for that is below 9 s, when a watch would give up its stream anyway.
 """
 SPARE_S = 10.0
 """A wait is given up as inconclusive when it has lasted this much longer than its bound."""

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import math
+import os
+import re
 import threading
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -46,7 +48,9 @@ DELAY_S = 0.35
 LASTING_S = {SLOW: 2.0, LOSE_REPLIES: 0.6, RESET: 0.4}
 """How long each fault lasts. A lock usually outlasts each, so that its release meets the fault."""
 FAILOVER_S = 6.0
-"""How long a cut of some nodes waits for the watch and the mirror to move. They need about 2 s."""
+"""How long the cut of a node waits for the mirror to move. It needs about 2 s."""
+PINGS_SINCE = (0, 17)
+"""The first version of dkv whose nodes ping their watchers."""
 RELEASE_S = 1.0
 """A block that is left this fast has not given up its release, which it does after 2 s."""
 STALLED_S = 1.0
@@ -295,21 +299,52 @@ class Service:
     # The watch and the mirror
 
     async def _fail_over(self) -> None:
-        """Cut off one node, and then all others. A stream that gets new steps both times must have moved."""
+        """Cut off each node in turn. A stream that gets new steps each time must have moved."""
         followers = self._followers
-        others = [name for name in self._links.addresses if name != self._node]
-        served = {WATCH_FAILOVER: 0, MIRROR_FAILOVER: 0}
-        for nodes in ([self._node], others) if others else ():
-            self._inject(CUT, nodes=nodes)
+        nodes = sorted(self._links.addresses, key=lambda name: name != self._node)
+        if len(nodes) == 1:
+            return
+        await self.catch_up()  # A watch that is still connecting may take longer than one that has a stream.
+        moved = {WATCH_FAILOVER, MIRROR_FAILOVER}
+        for node in nodes:
+            self._inject(CUT, nodes=[node])
             step = followers.steps.sent + 1
             give_up_s = self._script.clock() + FAILOVER_S
-            while self._script.clock() < give_up_s:
+            await self._expect_watch_elsewhere(node, step)
+            while followers.shown.step < step and self._script.clock() < give_up_s:  # noqa: ASYNC110 - it has no event
                 await asyncio.sleep(POLL_S)
-                if followers.shown.step >= step and (followers.watch is None or followers.heard.step >= step):
-                    break
-            served[WATCH_FAILOVER] += followers.heard.step >= step
-            served[MIRROR_FAILOVER] += followers.shown.step >= step
-        followers.states.update(state for state, times in served.items() if times == 2)
+            reached = {WATCH_FAILOVER: followers.heard.step, MIRROR_FAILOVER: followers.shown.step}
+            moved = {state for state in moved if reached[state] >= step}
+        followers.states.update(moved)
+
+    async def _expect_watch_elsewhere(self, silent: str, step: int) -> None:
+        """Check that the watch gets ``step`` although its link to the node ``silent`` is cut.
+
+        No round counts after one has failed, since the watch may then be pausing between its attempts. The mirror is
+        not checked. It may have to load its keys again, which can need that node.
+        """
+        followers = self._followers
+        others = set(self._links.addresses) - {silent}
+        is_steady = await self._sends_pings(silent)
+
+        async def do_others_serve() -> bool:
+            nonlocal is_steady
+            await _pause()
+            is_steady = is_steady and others <= set(self._script.shared.caller.nodes()) and await self._do_nodes_serve()
+            return is_steady
+
+        sentence = f"a watch that was cut off only from {silent} lacked step {step}"
+        await self._expect_of_watch(
+            ServicePromise.WATCH_MOVES, lambda _: followers.heard.step >= step, sentence, do_others_serve
+        )
+
+    async def _sends_pings(self, node: str) -> bool:
+        """Whether a node is known to be of a version whose silence a watch notices within seconds."""
+        if node not in self._script.shared.caller.nodes():
+            return False
+        response = await self._script.session.send(request("GET", "/status"), node)
+        version = re.search(r"(\d+)\.(\d+)", str(response.body.get("version"))) if response.status == 200 else None
+        return version is not None and (int(version[1]), int(version[2])) >= PINGS_SINCE
 
     async def _expect_trouble(self) -> None:
         followers = self._followers
@@ -328,8 +363,8 @@ class Service:
         """Check that another mirror begins during the outage, with the keys that the first one has saved."""
         script = self._script
         followers = self._followers
-        if not followers.cache.exists():
-            return
+        sentence = "on a fast disk, a mirror had not saved its cache"
+        await expect_soon(script, ServicePromise.MIRROR_SAVES, followers.cache.exists, self._does_disk_serve, sentence)
         mirror = self._client.api.mirror(followers.steps.prefix, cache=followers.cache)
         failure = ""
         try:
@@ -355,7 +390,13 @@ class Service:
     async def _expect_when_served(self, promise: ServicePromise, holds: Callable[[], object], otherwise: str) -> None:
         await expect_soon(self._script, promise, holds, self._is_served, f"in a fast cluster, {otherwise}")
 
-    async def _expect_of_watch(self, promise: ServicePromise, holds: Callable[[Any], object], otherwise: str) -> None:
+    async def _expect_of_watch(
+        self,
+        promise: ServicePromise,
+        holds: Callable[[Any], object],
+        otherwise: str,
+        round_succeeds: Callable[[], Awaitable[bool]] | None = None,
+    ) -> None:
         """Like ``_expect_when_served``. A watch that ends with ``Compacted`` neither keeps nor breaks the promise."""
         followers = self._followers
 
@@ -365,7 +406,8 @@ class Service:
             return holds(followers.watch)
 
         with suppress(_WatchEnded):
-            await self._expect_when_served(promise, check, otherwise)
+            sentence = f"in a fast cluster, {otherwise}"
+            await expect_soon(self._script, promise, check, round_succeeds or self._is_served, sentence)
 
     async def _is_served(self) -> bool:
         """Make a round with healthy links: the service's client writes, and each node reads in all groups.
@@ -383,11 +425,22 @@ class Service:
             if not is_outage(error):
                 raise
             return False
+        return await self._do_nodes_serve() and self._followers.states[RESCAN] == rescans
+
+    async def _do_nodes_serve(self) -> bool:
+        """Whether each node reads in all groups, steps are being written, and no node has a fault."""
+        script = self._script
         count = request("GET", "/v1/count", prefix=script.prefix)
         responses = await asyncio.gather(*(script.session.send(count, node) for node in script.shared.caller.nodes()))
         is_stalled = script.clock() - self._followers.written_s > STALLED_S
-        is_excused = self._stage.has_faults() or is_stalled or self._followers.states[RESCAN] > rescans
+        is_excused = self._stage.has_faults() or is_stalled
         return not is_excused and all(response.status == 200 for response in responses)
+
+    async def _does_disk_serve(self) -> bool:
+        """Make a round that saves a file beside the cache."""
+        await _pause()
+        is_saved = await asyncio.to_thread(_save_probe, self._followers.cache.with_name("probe"))
+        return is_saved and not self._stage.has_faults()
 
     def _inject(self, *faults: ApplicationFault, nodes: Sequence[str] | None = None) -> None:
         """Replace the faults of the service's links, by default to all nodes. Without ``faults``, heal the links."""
@@ -401,4 +454,15 @@ class Service:
 async def _pause() -> bool:
     """Make a round without requests. It sleeps in a thread, since the clients need both threads and the event loop."""
     await asyncio.to_thread(time.sleep, POLL_S)
+    return True
+
+
+def _save_probe(path: Path) -> bool:
+    """Write a small file through to the disk, and return whether that has worked."""
+    try:
+        with path.open("wb", buffering=0) as file:
+            file.write(b"probe")
+            os.fsync(file.fileno())
+    except OSError:
+        return False
     return True

@@ -11,7 +11,7 @@ from functools import partial
 from dkv.client import AsyncClient, Client
 from dkv_harness.faults.plan.plan import Plan
 from dkv_harness.faults.plan.workloads import SERVICE
-from dkv_harness.history.records import Check
+from dkv_harness.history.records import Check, Validity
 from dkv_harness.systems.supervised.dkv import DkvSystem
 from dkv_harness.workloads.owners.model.promises import ServicePromise, Tally
 from dkv_harness.workloads.owners.scripted import Scripted, cast_for
@@ -66,7 +66,13 @@ class Services(Scripted):
         )
 
     def check(self) -> Check:
-        return self._violation or self._passed()
+        if self._violation or any(self.promises.values()):
+            return self._violation or self._passed()
+        sentence = (
+            f"no promise was checked, so the Python clients were not tested{self._inconclusive()}; try fewer faults or "
+            "a longer --time"
+        )
+        return Check(name=self.name, validity=Validity.UNKNOWN, sentence=sentence, detail=self.promises)
 
     async def run(self, context: RunContext) -> None:
         self._start_clock()
