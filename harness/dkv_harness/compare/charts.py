@@ -8,9 +8,9 @@ from typing import NamedTuple
 
 from dkv_harness.compare import formatting, quantities, titles, trend
 from dkv_harness.compare.history import Entry, History, Status
-from dkv_harness.compare.rows import ComparedRow, RowKind
+from dkv_harness.compare.rows import ComparedRow
 from dkv_harness.results import wording
-from dkv_harness.results.changes import FAILED_UNIT, RATE_UNIT, Change
+from dkv_harness.results.changes import FAILED_UNIT, RATE_UNIT
 from dkv_harness.results.plots import Curves, Line, Point
 from dkv_harness.results.statistics import spread
 
@@ -80,16 +80,8 @@ def _plan_of(row: ComparedRow) -> Plan:
 
 
 def _series_of(row: ComparedRow) -> Series:
-    # A share, a count or a recovery of 0 has no row. A percentile or a stall without a row was not measured.
-    absent = None if row.unit.startswith("ms p") or trend.is_stall(row) else 0
-
-    def value(entry: Entry) -> float | None:
-        own = next((own for own in entry.own_rows if own.key == row.key), None)
-        if own is None:
-            return absent
-        return None if own.kind is RowKind.EVENT and own.verdict is Change.FEW else own.b
-
-    return Series(formatting.cut(row.label, TEXT_WIDTH_MAX), value, lambda other: other.key == row.key)
+    label = formatting.cut(row.label, TEXT_WIDTH_MAX)
+    return Series(label, lambda entry: quantities.of_row(row, entry), lambda other: other.key == row.key)
 
 
 def _chart(plan: Plan, tests: dict[int, Entry]) -> Curves:

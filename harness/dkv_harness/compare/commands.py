@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Sequence
+from dataclasses import replace
 from importlib.util import find_spec
 from pathlib import Path
 from random import Random
@@ -13,7 +14,7 @@ from urllib.parse import quote
 
 import msgspec
 
-from dkv_harness.compare import comparison, curves, formatting, history, trend
+from dkv_harness.compare import comparison, curves, formatting, history, ordering, quantities, trend
 from dkv_harness.compare.history import History, Kept
 from dkv_harness.compare.rows import Comparison
 from dkv_harness.errors import Refused, UsageError, how_to_install
@@ -43,11 +44,18 @@ def compare_history(paths: Sequence[Path], *, out: Path | None, as_json: bool, t
     paths = [path for path in paths if path.resolve() not in own or (path / recording.MANIFEST).exists()]
     if not paths:
         raise UsageError(f"{out} is the directory of the page: name the directories of the load tests too")
-    tests = [_read(path, is_last=place == len(paths)) for place, path in enumerate(paths, 1)]
-    found = history.judge(tests, thresholds)
+    tests = [_read(path, is_last=False) for path in paths]
+    places = ordering.by_number([test.name for test in tests], [quantities.second_of(test.run) for test in tests])
+    if places:
+        paths = [paths[place] for place in places]
+        tests = [tests[place] for place in places]
+    if tests[-1].run is None:
+        _read(paths[-1], is_last=True)  # It raises the reason.
+    found = replace(history.judge(tests, thresholds), is_reordered=places is not None)
     if as_json:
         document = _document(found.last.comparison, found.undecided)
         document |= {"runs": list(trend.records(found)), "since": found.since.name if found.since else None}
+        document["is_reordered"] = found.is_reordered
         print(msgspec.json.encode(document).decode())
     else:
         print(trend.text(found))

@@ -29,7 +29,6 @@ from dkv_harness.results.changes import (
     Change,
     Thresholds,
 )
-from dkv_harness.results.event_result import RECOVERY
 from dkv_harness.results.record import Affects
 from dkv_harness.results.recording import Recording
 from dkv_harness.results.statistics import ROUNDS_MIN
@@ -167,11 +166,6 @@ def _undecided(a: Recording, b: Recording, rows: Sequence[ComparedRow], threshol
         return f"possibly a regression, but too noisy to be sure: {'; '.join(doubtful)}. Measure for longer"
     if settings.have_alike_limits(a, b) is False:
         return "the searches for the limit differ, or one did not end"
-    rows = [row for row in rows if not event_rows.is_recounted(row)]
-    if event_rows.have_close_recovery_definitions(a, b):
-        rows = [row for row in rows if row.column != RECOVERY.key]
-    if redefined := {row.unit if row.kind in events else row.what for row in rows if row.verdict is Change.REDEFINED}:
-        return (
-            f"the runs' versions of dkv define these differently: {', '.join(sorted(redefined))}. Repeat the older run"
-        )
+    if all(row.verdict in (Change.REDEFINED, Change.FEW) for row in rows):
+        return "nothing was judged: the runs' versions of dkv define the results differently. Repeat the older run"
     return ""

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from itertools import product
+from statistics import median
 
 from dkv_harness.bench.events.tables import KINDS, EventTable, tables_of
 from dkv_harness.compare.rows import (
     ComparedRow,
     RowKind,
-    is_redefined,
     of_failures,
 )
 from dkv_harness.results import stalls_by_name, whole_runs
@@ -18,23 +18,19 @@ from dkv_harness.results.changes import (
     EVENT_FACTOR,
     Change,
 )
-from dkv_harness.results.event_result import COLUMNS, FAILED, RECOVERY, STALL, WINDOW_END
+from dkv_harness.results.event_result import COLUMNS, FAILED, RECOVERY, STALL, Column, EventResult
 from dkv_harness.results.recording import Recording
-from dkv_harness.results.whole_runs import Failures
 
-CLOSE_RECOVERY_DEFINITIONS = {3, 4}
-"""The two versions of the definition of recovery time that dkv 0.15 and 0.16 use.
-
-Runs with different definitions normally make a comparison undecided. For this pair, only the recovery times are
-ignored, so a run of 0.15 remains a valid baseline for all other results.
-"""
 QUIET_MARGIN_MS = 10.0
 """The minimum difference that counts in the median latency of the *quiet window*, the time before the first event.
 
 The margin is wide, because that window lasts only a few seconds.
 """
-LENGTHENED_S_MIN = 1.0
-"""Rows of one event differ by this much anyway, because its command does not always take the same time."""
+TAIL = "stall_tail_ms"
+TAIL_MARGIN_MS = 750.0
+"""The least difference between the tails of two stalls that counts. An election that must be repeated adds less."""
+TAIL_REPETITIONS_MIN = 4
+"""With fewer repetitions, the second longest stall is no longer than the median."""
 
 
 Place = tuple[EventTable, int]
@@ -60,10 +56,7 @@ def of_events(a: Recording, b: Recording) -> Iterator[ComparedRow]:
                 yield from _quiet_writes(system, one, other)
             for name in [name for name in before if name in after]:
                 places = (one, before[name]), (other, after[name])
-                rows = _event(system, *places, are_alike)
-                if are_alike and _is_lengthened(system, *places):
-                    rows = (replace(row, verdict=Change.LENGTHENED) for row in rows)
-                yield from rows
+                yield from _event(system, *places, are_alike)
 
 
 def of_stalls_by_name(a: Recording, b: Recording) -> Iterator[ComparedRow]:
@@ -93,10 +86,6 @@ def of_stalls_by_name(a: Recording, b: Recording) -> Iterator[ComparedRow]:
                 )
 
 
-def have_close_recovery_definitions(a: Recording, b: Recording) -> bool:
-    return {row.cost.definitions.get(RECOVERY.key, 1) for row in a.events + b.events} == CLOSE_RECOVERY_DEFINITIONS
-
-
 def _quiet_writes(system: str, a: EventTable, b: EventTable) -> Iterator[ComparedRow]:
     """Yield the row that compares the median write latency before a load test's first event, such as ``kill leader``.
 
@@ -118,88 +107,100 @@ def _quiet_writes(system: str, a: EventTable, b: EventTable) -> Iterator[Compare
 
 
 def _event(system: str, a: Place, b: Place, are_alike: bool) -> Iterator[ComparedRow]:
-    """Yield the rows that compare one event in two runs: one for each compared column, and one for failures.
+    """Yield the rows that compare one event in two runs: one for each compared column, the tail, and the failures.
 
-    A quantity that is 0 in both runs gets no row. If a run lacks a quantity, or the runs' conditions differ
-    (``are_alike`` is false), that quantity's row has no verdict and no further rows follow.
+    A quantity that is 0 in both runs gets no row. If a run has not measured the event, or the runs' conditions differ
+    (``are_alike`` is false), there is only one row, without a verdict.
     """
     what = f"event {a[1]}, {a[0].commands[a[1]]}"
-    for figure, (unit, margin) in {each.key: each.compared for each in COLUMNS if each.compared}.items():
-        before, after = (table.median(number, system, figure) for table, number in (a, b))
-        if before is None or after is None or not are_alike:
-            yield ComparedRow(
-                kind=RowKind.EVENT,
-                column=figure,
-                what=what,
-                system=system,
-                unit=unit,
-                a=before or 0,
-                b=after or 0,
-                verdict=Change.FEW,
-            )
-            return
-        less = min(before, after)
-        verdict = Change.SAME
-        if is_redefined(figure, [cost.definitions for table, number in (a, b) for cost in table.costs(number, system)]):
-            verdict = Change.REDEFINED
-        elif max(before, after) > max(EVENT_FACTOR * less, less + margin) and not _is_chance(figure, system, a, b):
-            verdict = Change.SLOWER if after > before else Change.FASTER
-        if before or after:
-            yield ComparedRow(
-                kind=RowKind.EVENT,
-                column=figure,
-                what=what,
-                system=system,
-                unit=unit,
-                a=before,
-                b=after,
-                verdict=verdict,
-            )
-    in_a, in_b = (table.failures(number, system) for table, number in (a, b))
+    stall = _of_column(STALL, what, system, a, b)
+    if not are_alike or stall.verdict is Change.FEW:
+        yield replace(stall, verdict=Change.FEW)
+        return
+    tails = [*_of_tails(stall, a, b)]
+    if stall.verdict is Change.SAME and any(tail.verdict is not Change.SAME for tail in tails):
+        stall = replace(stall, verdict=Change.SHOWN)  # "No difference" would contradict the next row.
+    others = (_of_column(column, what, system, a, b) for column in COLUMNS if column.compared and column is not STALL)
+    yield from (row for row in (stall, *tails, *others) if row.a or row.b or row.verdict is Change.FEW)
+    alike = _with_same_definition(FAILED, system, a, b)
+    in_a, in_b = (table.failures(number, system) for table, number in (alike or a, b))
     for row in of_failures(RowKind.EVENT, what, system, in_a, in_b):
-        more, fewer = (b, a) if row.verdict is Change.SLOWER else (a, b)
-        is_unjudged = row.verdict is not Change.SAME and _is_due_to_late_failures(system, more, fewer)
-        yield replace(row, column=FAILED.key, verdict=Change.REDEFINED if is_unjudged else row.verdict)
+        verdict = row.verdict if alike else Change.REDEFINED
+        yield replace(row, column=FAILED.key, verdict=verdict, definition=_definition(FAILED, system, b))
 
 
-def is_recounted(row: ComparedRow) -> bool:
-    """Whether a row of two runs with the same settings is not judged because 0.17 counted late failures elsewhere."""
-    return row.column == FAILED.key and row.verdict is Change.REDEFINED
+def _of_column(column: Column, what: str, system: str, a: Place, b: Place) -> ComparedRow:
+    assert column.compared, f"{column.key} is not compared"
+    alike = _with_same_definition(column, system, a, b)
+    before, after = (table.median(number, system, column.key) for table, number in (alike or a, b))
+    if alike is None:
+        verdict = Change.REDEFINED
+    elif before is None or after is None:
+        verdict = Change.FEW
+    elif column is RECOVERY and _is_recovery_chance(system, alike, b):
+        verdict = Change.SAME
+    else:
+        verdict = _verdict(before, after, column.compared.margin)
+    return ComparedRow(
+        kind=RowKind.EVENT,
+        column=column.key,
+        what=what,
+        system=system,
+        unit=column.compared.unit,
+        a=before or 0,
+        b=after or 0,
+        verdict=verdict,
+        definition=_definition(column, system, b),
+    )
 
 
-def _is_due_to_late_failures(system: str, more: Place, fewer: Place) -> bool:
-    """Whether one run is of 0.17 or older, and counting in its way may remove the difference in an event's failures.
+def _of_tails(stall: ComparedRow, a: Place, b: Place) -> Iterator[ComparedRow]:
+    """Yield the row of a repeated event's long stalls, which its median does not show."""
+    alike = _with_same_definition(STALL, stall.system, a, b)
+    before, after = (_tails_ms(table.costs(number, stall.system)) for table, number in (alike or a, b))
+    if before and after:
+        row = replace(stall, column=TAIL, unit="ms tail stall", a=median(before), b=median(after))
+        yield replace(row, verdict=_verdict(row.a, row.b, TAIL_MARGIN_MS) if alike else Change.REDEFINED)
 
-    A run does not record in which later event a request failed, so all late failures of earlier rows are assumed to be
-    in this one.
+
+def _tails_ms(rounds: Sequence[EventResult]) -> list[float]:
+    """Return each round's p90 of the stall, but at most its second longest. One long stall may be chance."""
+    spreads = filter(None, (each.repeated_stalls_ms for each in rounds))
+    return [min(each.percentile(0.9), each.values[-2]) for each in spreads if each.count >= TAIL_REPETITIONS_MIN]
+
+
+def _verdict(before: float, after: float, margin: float) -> Change:
+    less = min(before, after)
+    if max(before, after) <= max(EVENT_FACTOR * less, less + margin):
+        return Change.SAME
+    return Change.SLOWER if after > before else Change.FASTER
+
+
+def _with_same_definition(column: Column, system: str, a: Place, b: Place) -> Place | None:
+    """Return ``a`` with only the rounds that define a column as ``b`` does, or None if there are none.
+
+    The rounds of a history's baseline are its tests, which may be of several versions.
     """
-    if all(cost.failed_later is not None for table, number in (more, fewer) for cost in table.costs(number, system)):
-        return False
-    high, low = (table.failures(number, system) for table, number in (more, fewer))
-    earlier = [cost for number in range(more[1]) for cost in more[0].costs(number, system)]
-    arrived = min(high.failed, sum(row.failed_later or 0 for cost in earlier for row in (cost, *cost.outside.values())))
-    left = sum(cost.failed_later or 0 for cost in fewer[0].costs(fewer[1], system))
-    return not Failures(high.failed - arrived, high.ended - arrived).exceed(
-        Failures(low.failed + left, low.ended + left)
-    )
+    table, number = a
+    definition = _definition(column, system, b)
+    own = (row for row in table.rows if (row.system, row.number) == (system, number))
+    rows = [row for row in own if row.cost.definition_of(column) == definition]
+    return (replace(table, rows=rows), number) if rows else None
 
 
-def _is_lengthened(system: str, a: Place, b: Place) -> bool:
-    """Whether a run of 0.17 or later has time in this event's row that an older run would have in its row ``rest``."""
-    costs = [cost for table, number in (a, b) for cost in table.costs(number, system)]
-    return is_redefined(WINDOW_END, [cost.definitions for cost in costs]) and any(
-        cost.window.lengthened_s >= LENGTHENED_S_MIN for cost in costs
-    )
+def _definition(column: Column, system: str, place: Place) -> tuple[int, ...]:
+    table, number = place
+    return max((cost.definition_of(column) for cost in table.costs(number, system)), default=())
 
 
-def _is_chance(figure: str, system: str, a: Place, b: Place) -> bool:
+def _is_recovery_chance(system: str, a: Place, b: Place) -> bool:
     """Whether a difference between two runs' recovery times after an event is probably due to chance.
 
     That is assumed if either run has only one round, and the median latencies during the event agree. Recovery is
     measured against the run's own p99 latency before the first event, so it takes longer if that p99 happened to be
     low.
     """
-    if figure != RECOVERY.key or all(len(table.costs(number, system)) > 1 for table, number in (a, b)):
+    if all(len(table.costs(number, system)) > 1 for table, number in (a, b)):
         return False
     medians = ([table.median(number, system, "p50_ms", kind) or 0 for table, number in (a, b)] for kind in KINDS)
     return not any(whole_runs.differ(*both) for both in medians)

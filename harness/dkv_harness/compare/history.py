@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from dkv.errors import CompareExit
 from dkv.notation import counted
-from dkv_harness.compare import comparison, pooling, settings, titles
+from dkv_harness.compare import comparison, load_rows, pooling, settings, titles
 from dkv_harness.compare.rows import ComparedRow, Comparison, RowKind
 from dkv_harness.results import changes, disturbances, spontaneous, statistics
 from dkv_harness.results.changes import DEFAULTS, RATE_UNIT, Change, Thresholds
@@ -33,8 +33,8 @@ RECENT_TESTS = 5
 They show the noise of the machine. With all of them, one slow test would hide every regression up to its level.
 """
 
-Values = dict[tuple[str, str], float]
-"""A test's results, by the ``key`` of their rows."""
+Values = dict[tuple[tuple[str, str], tuple[int, ...]], float]
+"""A test's results, by the ``key`` and the ``definition`` of their rows."""
 
 NOT_BETTER = (Change.SLOWER, Change.DISTURBED, Change.MAYBE_WORSE, Change.NOISY, Change.FEW, Change.RARE)
 """The verdicts on a result that do not show that its regression has ended."""
@@ -56,7 +56,7 @@ class Status(StrEnum):
     ACCEPTED = "accepted"
     FINE = "no regression"
     UNJUDGED = "not fully judged"
-    """A result has another definition or too few rounds, and none of the others has regressed."""
+    """A result has too few rounds or nothing could be judged, and no result has regressed."""
     REGRESSION = "REGRESSION"
     SUSPECT = "may be a regression"
     FAILED = "FAILED"
@@ -107,6 +107,8 @@ class History:
 
     entries: tuple[Entry, ...]
     baseline: tuple[int, ...]
+    is_reordered: bool = False
+    """Whether the tests are in the order of the numbers in their names, and not in the order given."""
 
     @property
     def last(self) -> Entry:
@@ -182,7 +184,7 @@ def judge(tests: Sequence[Kept], thresholds: Thresholds = DEFAULTS) -> History:
         own_rows = tuple(comparison.own_rows(judged))
         entries.append(Entry(name, run, status, reason, found, own_rows))
         if status.counts:
-            counting[place] = judged, {row.key: row.a for row in own_rows}
+            counting[place] = judged, {(row.key, row.definition): row.a for row in own_rows}
     return History(tuple(entries), baseline)
 
 
@@ -195,6 +197,9 @@ def _as_judged(run: Recording) -> Recording:
 
 
 def _against(baseline: Sequence[tuple[Recording, Values]], run: Recording, thresholds: Thresholds) -> Comparison:
+    if run.results[0].limit:  # A search has only this one result.
+        definition = load_rows.limit_definition(run)
+        baseline = [each for each in baseline if load_rows.limit_definition(each[0]) == definition] or baseline
     latest_first = [earlier for earlier, _ in reversed(baseline)]  # The notes on versions are about the first.
     median = pooling.thinned(pooling.joined(latest_first), STRETCHES_MAX)
     name = f"the median of {counted(len(baseline), 'earlier test')}"
@@ -211,7 +216,7 @@ def _within_history(row: ComparedRow, recent: Sequence[Values], thresholds: Thre
     """Withdraw a row's regression unless its value is worse than in each of the ``recent`` tests."""
     if row.verdict not in (Change.SLOWER, Change.MAYBE_WORSE):
         return row
-    earlier = [values[row.key] for values in recent if row.key in values]
+    earlier = [values[row.key, row.definition] for values in recent if (row.key, row.definition) in values]
     if row.unit != RATE_UNIT:
         is_worst = all(row.b > value for value in earlier)
         return row if is_worst else replace(row, verdict=Change.SEEN_BEFORE)

@@ -16,7 +16,6 @@ from dkv_harness.compare import settings
 from dkv_harness.compare.rows import (
     ComparedRow,
     RowKind,
-    is_redefined,
     of_failures,
     systems_of,
     with_warnings,
@@ -81,9 +80,7 @@ def of_limits(a: Recording, b: Recording, thresholds: Thresholds) -> Iterator[Co
             verdict = Change.FASTER if ratio > 1 else Change.SLOWER
         elif not 1 / LIMIT_GAP <= ratio <= LIMIT_GAP:
             verdict = changes.slight(ratio, more_is_better=True)
-        if is_redefined(
-            HIGHEST_RATE, [run.manifest.get(DEFINITIONS, {}) for run in (a, b)]
-        ) or not settings.have_alike_limits(a, b):
+        if limit_definition(a) != limit_definition(b) or not settings.have_alike_limits(a, b):
             verdict = Change.REDEFINED
         what = figure_label(FigureKey(before.name, before.nodes, before.keys, before.unit))
         row = ComparedRow(
@@ -96,6 +93,11 @@ def of_limits(a: Recording, b: Recording, thresholds: Thresholds) -> Iterator[Co
             verdict=verdict,
         )
         yield with_warnings(row, Affects.LIMIT, a, b)
+
+
+def limit_definition(run: Recording) -> int:
+    """Return the version of the definition of the maximum throughput that a search has used."""
+    return int(run.manifest.get(DEFINITIONS, {}).get(HIGHEST_RATE, 1))
 
 
 def of_usage(a: Recording, b: Recording) -> Iterator[ComparedRow]:

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from dkv.notation import counted
 from dkv_harness.bench import machine_speed
-from dkv_harness.compare import event_rows, load_rows, settings
+from dkv_harness.compare import load_rows, settings, titles
 from dkv_harness.compare.rows import (
     OUR_SYSTEMS,
     ComparedRow,
@@ -36,17 +36,11 @@ def of_comparison(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> It
         named_faults = [clean(fault) for run in (a, b) for fault in run.manifest.get(FAULTS) or ()]
     if (a.is_load_test or b.is_load_test) and not (a.results and b.results):
         yield "A run from before 0.13 has no result record: only whole seconds are compared, and no request names."
-    if event_rows.have_close_recovery_definitions(a, b):
-        yield "Recovery is shown but not judged: dkv 0.16 measures it differently. Repeat the older run to judge it."
-    if lengthened := dict.fromkeys(row.what for row in rows if row.verdict is Change.LENGTHENED):
+    redefined = [titles.title(row) for row in rows if row.verdict is Change.REDEFINED]
+    if redefined and not settings.mismatch(a, b) and settings.have_alike_limits(a, b) is not False:
         yield (
-            f"Shown but not judged: {'; '.join(lengthened)}. Since dkv 0.17, an event's row lasts as long as its "
-            "disturbance. Repeat the older run to judge it."
-        )
-    if not settings.mismatch(a, b) and (recounted := [row.what for row in rows if event_rows.is_recounted(row)]):
-        yield (
-            f"Shown but not judged: the failures of {'; '.join(recounted)}. Since dkv 0.18, a request counts for the "
-            "event during which it failed. Repeat the older run to judge them."
+            f"Shown but not judged: {'; '.join(redefined)}. The runs' versions of dkv define that differently. Repeat "
+            "the older run to judge it."
         )
     yield from (note for note in of_runs(a, b) if not note.endswith(tuple(named_faults)))
     speeds = machine_speed.bare_rate(a), machine_speed.bare_rate(b)

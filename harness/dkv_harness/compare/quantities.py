@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from dkv_harness.bench.events.tables import tables_of
 from dkv_harness.compare.history import Entry
+from dkv_harness.compare.rows import ComparedRow, RowKind
 from dkv_harness.results import whole_runs
+from dkv_harness.results.changes import Change
+from dkv_harness.results.recording import Recording
 
 
 def rate_per_s(entry: Entry) -> float | None:
@@ -41,8 +44,21 @@ def stalls_ms(entry: Entry) -> dict[str, float]:
 
 def began(entry: Entry) -> str:
     """Return the UTC date and time of the test, to the minute."""
-    text = str(entry.run.manifest.get("began", "")) if entry.run else ""
-    return text[: len("2000-01-01T00:00")].replace("T", " ")
+    return second_of(entry.run)[: len("2000-01-01T00:00")].replace("T", " ")
+
+
+def second_of(run: Recording | None) -> str:
+    """Return the UTC date and time of a test, to the second."""
+    return str(run.manifest.get("began", ""))[: len("2000-01-01T00:00:00")] if run else ""
+
+
+def of_row(row: ComparedRow, entry: Entry) -> float | None:
+    """Return the test's value of the result that ``row`` compares."""
+    own = next((own for own in entry.own_rows if own.key == row.key), None)
+    if own is not None:
+        return None if own.kind is RowKind.EVENT and own.verdict is Change.FEW else own.b
+    # A share, a count or a recovery of 0 has no row. A percentile or a stall without a row was not measured.
+    return None if row.unit.startswith("ms p") or row.unit.endswith("stall") or not entry.own_rows else 0
 
 
 def version(entry: Entry) -> str:

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from enum import StrEnum
-from typing import Any
 
 from dkv.errors import CompareExit
 from dkv_harness.results import changes, record, statistics, wording
@@ -71,6 +70,8 @@ class ComparedRow:
     """For an event, the key of the column in its table, such as ``stall_ms``."""
     subject: str = ""
     """``what`` without the description of a load test's load, which the ``Comparison`` has; "" if it is the same."""
+    definition: tuple[int, ...] = ()
+    """The version of the result's definition in B, if it has had several. Only equal ones are judged."""
 
     @property
     def label(self) -> str:
@@ -89,7 +90,7 @@ class ComparedRow:
     @property
     def time_loss(self) -> float:
         """The share by which a load test's B is slower than A, or below 0 if it is faster; 0 if no time is judged."""
-        unjudged = (Change.SHOWN, Change.REDEFINED, Change.LENGTHENED, Change.FEW, Change.RARE)
+        unjudged = (Change.SHOWN, Change.REDEFINED, Change.FEW, Change.RARE)
         if self.unit == FAILED_UNIT or self.kind is RowKind.GUARANTEES or self.verdict in unjudged or self.a == self.b:
             return 0
         return changes.loss(statistics.ratio(self.b, self.a), more_is_better=self.unit == RATE_UNIT)
@@ -139,8 +140,3 @@ def of_failures(
         yield ComparedRow(
             kind=kind, what=what, system=system, unit=FAILED_UNIT, a=100 * a.share, b=100 * b.share, verdict=verdict
         )
-
-
-def is_redefined(figure: str, records: Sequence[Mapping[str, Any]]) -> bool:
-    """Whether ``records``, the ``definitions`` of manifests or events, differ in the measurement ``figure``."""
-    return len({record.get(figure, 1) for record in records}) > 1

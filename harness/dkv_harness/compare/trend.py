@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from dkv.errors import CompareExit
-from dkv_harness.compare import comparison, formatting, quantities, titles
+from dkv_harness.compare import comparison, formatting, ordering, quantities, titles
 from dkv_harness.compare.history import Entry, History, Status
 from dkv_harness.compare.rows import ComparedRow, RowKind
 from dkv_harness.measure import merging
@@ -22,6 +22,7 @@ ACCEPTED = "accepted"
 BEGAN, VERSION, CAUSE = "began, UTC", "version", "cause"
 DISPENSABLE = (BEGAN, VERSION, CAUSE)
 """The columns that a terminal's table gives up if it is too wide, in this order."""
+HEAD_WIDTH_MAX = 26
 
 Selector = Callable[[ComparedRow], bool]
 """Tells whether a compared row is about a certain result."""
@@ -43,29 +44,53 @@ class Cell(NamedTuple):
 
 
 def columns(history: History) -> dict[str, list[Cell]]:
-    """Return the table of tests by its headings, without the columns that no test fills."""
-    rows = [_row(number, entry) for number, entry in enumerate(history.entries, 1)]
+    """Return the table of tests by its headings, without the columns that no test fills.
+
+    The last test's worst regression gets a column of its own, if none of the usual ones shows it.
+    """
+    worst = next(iter(history.last.regressions), None)
+    if worst and (worst.kind is RowKind.GUARANTEES or any(is_in(worst) for is_in in _selectors(history.last).values())):
+        worst = None
+    rows = [_row(number, entry, worst) for number, entry in enumerate(history.entries, 1)]
     found = {head: [row[head] for row in rows] for head in rows[0]}
     return {head: cells for head, cells in found.items() if any(cell.text != wording.NOTHING for cell in cells)}
 
 
-def _row(number: int, entry: Entry) -> dict[str, Cell]:
-    def cell(text: str, selector: Selector) -> Cell:
-        return Cell(text, any(map(selector, entry.regressions)))
+def _selectors(entry: Entry) -> dict[str, Selector]:
+    """Return, for each usual column of numbers, which rows of the test's comparison it shows."""
+    return {
+        "per s": of_all_requests(RATE_UNIT),
+        "p50 ms": of_all_requests("ms p50"),
+        "p99 ms": of_all_requests("ms p99"),
+        "failed": of_all_requests(FAILED_UNIT),
+        "stall ms": lambda row: is_stall(row) and row.b == _longest_stall_ms(entry),
+    }
 
+
+def _longest_stall_ms(entry: Entry) -> float | None:
+    return max(quantities.stalls_ms(entry).values(), default=None)
+
+
+def _row(number: int, entry: Entry, extra: ComparedRow | None) -> dict[str, Cell]:
     failed = quantities.failed(entry)
-    longest_stall_ms = max(quantities.stalls_ms(entry).values(), default=None)
+    selectors = _selectors(entry)
+    texts = {
+        "per s": _number(entry, quantities.rate_per_s(entry), Affects.THROUGHPUT),
+        "p50 ms": _number(entry, quantities.p50_ms(entry), Affects.LATENCY),
+        "p99 ms": _number(entry, quantities.p99_ms(entry), Affects.LATENCY),
+        "failed": wording.NOTHING if failed is None else f"{failed:,}",
+        "stall ms": _number(entry, _longest_stall_ms(entry), Affects.EVENTS),
+    }
+    if extra:
+        head = f"{formatting.cut(titles.title(extra), HEAD_WIDTH_MAX)}, {extra.unit.partition(' ')[0]}"
+        kind = Affects.EVENTS if extra.kind is RowKind.EVENT else Affects.LATENCY
+        texts[head] = _number(entry, quantities.of_row(extra, entry), kind)
+        selectors[head] = lambda row: row.key == extra.key
     return {
         "run": Cell(f"{number} {entry.name}"),
         "verdict": Cell(entry.status),
         CAUSE: Cell(entry.result.diagnosis.label if entry.result else wording.NOTHING),
-        "per s": cell(_number(entry, quantities.rate_per_s(entry), Affects.THROUGHPUT), of_all_requests(RATE_UNIT)),
-        "p50 ms": cell(_number(entry, quantities.p50_ms(entry), Affects.LATENCY), of_all_requests("ms p50")),
-        "p99 ms": cell(_number(entry, quantities.p99_ms(entry), Affects.LATENCY), of_all_requests("ms p99")),
-        "failed": cell(wording.NOTHING if failed is None else f"{failed:,}", of_all_requests(FAILED_UNIT)),
-        "stall ms": cell(
-            _number(entry, longest_stall_ms, Affects.EVENTS), lambda row: is_stall(row) and row.b == longest_stall_ms
-        ),
+        **{head: Cell(text, any(map(selectors[head], entry.regressions))) for head, text in texts.items()},
         BEGAN: Cell(quantities.began(entry) or wording.NOTHING),
         VERSION: Cell(quantities.version(entry) or wording.NOTHING),
     }
@@ -124,8 +149,9 @@ def notes(history: History, answer: str) -> Iterator[str]:
     ``answer`` is the part of the conclusion that the reader sees anyway.
     """
     yield from _reasons(history, answer)
-    dates = [date for date in map(quantities.began, history.entries) if date]
-    if dates != sorted(dates):
+    if history.is_reordered:
+        yield "The runs were sorted by the numbers in their names, because their dates contradict the order given."
+    if not ordering.are_in_order([quantities.second_of(entry.run) for entry in history.entries]):
         yield "The runs were judged in the order given, which is not that of their dates."
     found = history.last.comparison
     for warning in found.warnings if found else ():

@@ -121,7 +121,7 @@ class EventDriver:
                 continue
             if event.at_s is None:
                 self._settle(before, length_s)
-                due_s = CLOCK.now_s() + (0 if event.ends_a_fault else self._lead_s)
+                due_s = CLOCK.now_s() + (0 if event.is_instant_repair else self._lead_s)
             else:
                 due_s = window.due_s = self._began_s + event.at_s
                 self._finish([future for future, earlier in self._running.items() if not overtakes(event, earlier)])
@@ -129,7 +129,7 @@ class EventDriver:
                 return
             self._running[threads.submit(self._run_event, number, due_s, before)] = event
             before = window
-            length_s = self._healed_s if event.ends_a_fault else self._window_s
+            length_s = self._healed_s if event.is_instant_repair else self._window_s
         self._settle(before, length_s)
         if not self._cluster.cancelled.is_set():
             before.to_s = CLOCK.now_s()
@@ -146,7 +146,7 @@ class EventDriver:
         window = self.windows[number]
         command = Command(event.command, due_s)
         window.at_s = max(due_s, CLOCK.now_s())
-        if not event.ends_a_fault:
+        if not event.is_instant_repair:
             before.to_s = window.from_s = max(window.at_s - self._lead_s, (before.at_s + window.at_s) / 2)
         try:
             said = commands.carry_out(self._cluster, command, event.verb, *event.words)
@@ -159,7 +159,7 @@ class EventDriver:
         window.done_s = CLOCK.now_s()
         window.nodes = tuple(dict.fromkeys(name for act in command.acts for name in act.nodes))
         window.at_s = command.acts[0].began_s if command.acts else window.at_s
-        if event.ends_a_fault:
+        if event.is_instant_repair:
             before.to_s = window.from_s = window.at_s = window.done_s
         if event.verb == "heal":
             self._tally_floods()

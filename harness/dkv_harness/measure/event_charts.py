@@ -15,9 +15,9 @@ from dkv_harness.load.counters.requirement import EACH_EVENT, STALL
 from dkv_harness.measure import chart_parts, tables
 from dkv_harness.measure.chart_parts import LOG_RANGE_MIN, Axis, of_window
 from dkv_harness.measure.figures import QUIET, UNDISTURBED, Curve, Row
-from dkv_harness.results import wording
-from dkv_harness.results.plots import Curves, Line, Panels, Requirement
-from dkv_harness.results.statistics import Spread
+from dkv_harness.results import repetitions, wording
+from dkv_harness.results.plots import Curves, Line, Panels, Requirement, Strip
+from dkv_harness.results.statistics import Spread, spread
 
 HEADINGS = {"stall_ms": "longest stall", "p99_ms": "p99 latency", "command_ms": "time of the command"}
 MEASURES = {"stall_ms": STALL, "p99_ms": "p99"}
@@ -47,6 +47,20 @@ def pictures(curve: Curve) -> Iterator[Panels]:
         finding = f"{tables.pace(curve)}. {remark}{chart_parts.legend_of_doubts(lines)}"
         if any(line.points for line in lines):
             yield Panels("events" if place == 1 else f"events-{place}", title, finding, panels[0].x_label, panels)
+
+
+def distributions(curve: Curve) -> Iterator[Strip]:
+    """Yield a plot for each repeated event, with its stalls in all rounds of each configuration."""
+    for number, command in curve.events.items():
+        subject = f"Stall of event {number}, {wording.truncated(command, COMMAND_CHARACTERS_MAX // 2)}"
+        labelled_ms = []
+        for row in curve.rows:
+            repeated = (each for window in row.windows(number) for each in window.repetitions)
+            if stalls_ms := [each.stall_ms for each in repeated if each.stall_ms is not None]:
+                labelled_ms.append((", ".join(value.label for value in row.variant.values), spread(stalls_ms)))
+        yield from repetitions.strips(
+            f"stalls-of-event-{number}", f"{subject}, by {' and '.join(curve.factors)}", labelled_ms
+        )
 
 
 def are_all_in(overview: Panels, curve: Curve) -> bool:

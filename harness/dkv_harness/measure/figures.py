@@ -11,7 +11,7 @@ from typing import NamedTuple
 from dkv_harness.load.counters.requirement import Term
 from dkv_harness.measure.factors import RATE_FLAG, Variant
 from dkv_harness.measure.files import SEARCH
-from dkv_harness.results import causes, event_result, record, stalls_by_name, statistics
+from dkv_harness.results import causes, event_result, record, repetitions, stalls_by_name, statistics
 from dkv_harness.results.causes import Diagnosis
 from dkv_harness.results.event_result import EventResult, Unit
 from dkv_harness.results.record import Affects, Limit, Requests, Result
@@ -147,6 +147,12 @@ class Row:
         known_ms = [time_ms for time_ms in times_ms if time_ms is not None]
         return statistics.spread(known_ms) if known_ms else None
 
+    def repeated_stall_spread(self, number: int, name: str) -> Spread | None:
+        """Return the range over the rounds of a repeated event's stall. ``name`` is one of ``repetitions.STALLS``."""
+        of_rounds = [window.repeated_stalls_ms for window in self.windows(number)]
+        known_ms = [repetitions.STALLS[name](stalls_ms) for stalls_ms in of_rounds if stalls_ms]
+        return statistics.spread(known_ms) if known_ms else None
+
     def stall_spread(self, number: int, name: str) -> Spread | None:
         """Return the median and range over the rounds of one request name's stall in window ``number``."""
         by_name_ms = [window.stalls_by_name_ms for window in self.windows(number)]
@@ -256,6 +262,11 @@ class Curve:
         """The commands of the listed events, by their numbers."""
         listed = max((run.events for row in self.rows for run in row.rounds), key=len, default=())
         return {number: event.command for number, event in enumerate(listed, 1)}
+
+    @property
+    def is_repeated(self) -> bool:
+        """Whether the tests repeat their list of events."""
+        return any(event.repetitions for row in self.rows for run in row.rounds for event in run.events)
 
     @property
     def names(self) -> list[str]:

@@ -42,6 +42,7 @@ def write_page(out: Path, curve: Curve, facts: Mapping[str, str]) -> None:
         pages.banner("Warning", tables.warnings(curve), pages.AMBER),
         f'<div class="dkv">{grids}{pages.paragraphs(tables.remarks(curve))}</div>',
     ]
+    parts += [_picture(out, chart) for chart in event_charts.distributions(curve)]
     of_events = [_picture(out, chart) for chart in event_charts.pictures(curve)]
     if not event_charts.are_all_in(overview, curve):
         parts += of_events

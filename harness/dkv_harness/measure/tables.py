@@ -24,7 +24,7 @@ from dkv_harness.measure.figures import (
     Row,
 )
 from dkv_harness.measure.files import SEARCH
-from dkv_harness.results import event_table, wording
+from dkv_harness.results import event_table, repetitions, wording
 from dkv_harness.results.causes import Limiter
 from dkv_harness.results.record import MARK, MARK_LEGEND, PERCENTILES
 from dkv_harness.results.statistics import Spread, spread
@@ -101,7 +101,17 @@ def by_event(curve: Curve) -> list[list[str]]:
 
     It is empty if there were no events.
     """
-    return _event_grid(curve, "event", OF_EVENTS, Row.event_spread)
+    if not curve.is_repeated:
+        return _event_grid(curve, "event", OF_EVENTS, Row.event_spread)
+
+    def values_of(row: Row, number: int, column: str) -> Spread | None:
+        if column in repetitions.STALLS:
+            return row.repeated_stall_spread(number, column) if number != QUIET or column == "max" else None
+        return row.event_spread(number, column)
+
+    stalls = {name: f"stall {name} ms" for name in repetitions.STALLS}
+    others = {column: heading for column, heading in OF_EVENTS.items() if column != "stall_ms"}
+    return _event_grid(curve, "event", stalls | others, values_of)
 
 
 def stalls_by_name(curve: Curve) -> list[list[str]]:
@@ -293,6 +303,7 @@ def records(curve: Curve) -> Iterator[dict[str, Any]]:
             **_ranges_by_name(curve, row),
             **_all_event_ranges(curve, row),
             **_ranges(row, ELECTIONS),
+            **_repeated_stall_ranges(curve, row),
         }
 
 
@@ -324,6 +335,14 @@ def _event_ranges(curve: Curve, row: Row) -> dict[str, Any]:
         fields[f"event_{number}"] = command
         for column in ("stall_ms", "recovery_ms", "command_ms"):
             fields |= _range(f"event_{number}_{column}", row.event_spread(number, column))
+    return fields
+
+
+def _repeated_stall_ranges(curve: Curve, row: Row) -> dict[str, Any]:
+    fields: dict[str, Any] = {}
+    for number in curve.events if curve.is_repeated else ():
+        for name in ("p90", "max"):
+            fields |= _range(f"event_{number}_stall_{name}_ms", row.repeated_stall_spread(number, name))
     return fields
 
 

@@ -42,8 +42,6 @@ class Change(StrEnum):
     """Other programs or the load generator may have caused the difference."""
     SEEN_BEFORE = "within the baseline's range"
     """Worse than the median of a history, but no worse than one of its latest tests."""
-    LENGTHENED = "longer row, not judged"
-    """Of an event whose row lasts longer in one run only because that run's version ends rows later."""
     RARE = "too few requests"
     REDEFINED = "not judged"
     SHOWN = "for information"

@@ -19,6 +19,7 @@ import msgspec
 from dkv_harness.cluster.floods.flood import Tally
 from dkv_harness.results.event_result import (
     COLUMNS,
+    FAILED,
     STORED_COLUMNS,
     EventResult,
     EventWindow,
@@ -150,7 +151,7 @@ def _row(document: Document, route_of: Callable[[str], Route]) -> EventResult:
         unrecovered_ms=kept.unrecovered_ms,
         requests=kept.requests,
         failures=Counter(kept.failures),
-        failed_later=kept.failed_later,
+        failed_later=kept.failed_later or 0,
         writes=msgspec.convert(_read(kept.writes), KindCost) if kept.writes else None,
         reads=msgspec.convert(_read(kept.reads), KindCost) if kept.reads else None,
         stalls_ms={route_of(text): ms for text, ms in stalls_ms.items()},
@@ -159,9 +160,15 @@ def _row(document: Document, route_of: Callable[[str], Route]) -> EventResult:
         outside={name: _row(each, route_of) for name, each in kept.outside.items()},
         is_incomplete=kept.incomplete,
         terms={text: msgspec.convert(_read(term), TermResult) for text, term in kept.terms.items()},
-        definitions=kept.definitions,
+        definitions=_unwritten_definitions(document) | kept.definitions,
         repetitions=tuple(_row(each, route_of) for each in kept.repetitions),
     )
+
+
+def _unwritten_definitions(document: Document) -> dict[str, int]:
+    """Return the definitions that only a row's fields show. 0.18 changed that of the failures, and added a field."""
+    lacking = {column.key: 0 for column in STORED_COLUMNS if column.key not in document}
+    return lacking | ({FAILED.key: 2} if "failed_later" in document else {})
 
 
 def _written(value: float | None) -> float | str | None:

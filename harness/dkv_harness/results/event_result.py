@@ -266,12 +266,9 @@ class EventResult:
     """How long the disturbance had lasted at the window's end, if the recovery is infinite but the test went on."""
     requests: int = 0
     failures: Counter[str] = field(default_factory=Counter)
-    """The requests that failed in this window, and those that were due in it and failed before the next event."""
-    failed_later: int | None = 0
-    """How many requests were due in this window, but failed during a later event, whose ``failures`` have them.
-
-    It is None in a run of 0.17 or older, which counts each failure in the window in which its request was due.
-    """
+    """The failed requests that belong to this event; see ``late_failures``."""
+    failed_later: int = 0
+    """How many requests were due in this window, but failed during a later event, whose ``failures`` have them."""
     writes: KindCost | None = None
     reads: KindCost | None = None
     stalls_ms: Mapping[Route, float] = field(default_factory=dict)
@@ -295,7 +292,7 @@ class EventResult:
     terms: Mapping[str, TermResult] = field(default_factory=dict)
     """The result of each requirement term that could be measured within this window. They do not affect the verdict."""
     definitions: Mapping[str, int] = field(default_factory=_current_definitions)
-    """The version of each result's definition, where that is above 1. A run of an older dkv has older ones."""
+    """The version of each result's definition, where that is not 1. It is 0 if the run's version lacked the result."""
     repetitions: tuple[EventResult, ...] = ()
     """The rows that this one sums up, if its event was repeated. Its columns are then their medians."""
 
@@ -306,6 +303,10 @@ class EventResult:
     @property
     def failed(self) -> int:
         return self.failures.total()
+
+    def definition_of(self, column: Column) -> tuple[int, int]:
+        """Return what a column means in this row. Only the stall is the same wherever a window ends."""
+        return self.definitions.get(column.key, 1), 0 if column is STALL else self.definitions.get(WINDOW_END, 1)
 
     @property
     def is_interrupted(self) -> bool:
@@ -349,7 +350,7 @@ class EventResult:
 
 
 STORED_COLUMNS = tuple(replace(each.metadata[Column], key=each.name) for each in fields(EventResult) if each.metadata)
-FAILED = Column(key="failed", title="failures", unit=Unit.COUNT, head=("", "failures"), term="failures")
+FAILED = Column(key="failed", title="failures", unit=Unit.COUNT, head=("", "failures"), term="failures", definition=3)
 """The one column that is no field. It is the sum of a row's ``failures``."""
 COLUMNS = (*STORED_COLUMNS, FAILED)
 BY_KEY = {column.key: column for column in COLUMNS}

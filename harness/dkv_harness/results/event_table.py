@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import textwrap
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import pairwise
 from typing import NamedTuple
@@ -183,10 +184,23 @@ def event_remarks(rows: Sequence[EventResult]) -> Iterator[str]:
 
 def event_warnings(rows: Sequence[EventResult]) -> Iterator[str]:
     """Yield the warnings among the ``event_remarks``, such as on a fault that met no traffic."""
-    for number, row in enumerate(rows):
-        yield from (
-            f"{row.window.name_at(number)}: {warning.removeprefix('WARNING: ')}" for warning in row.window.warnings
-        )
+    warned = [(place, row.window, text) for place, row in enumerate(rows) for text in row.window.warnings]
+    yield from (f"{name}: {text.removeprefix('WARNING: ')}" for name, text in once_per_event(warned))
+
+
+def once_per_event(findings: Iterable[tuple[int, EventWindow, str]]) -> Iterator[tuple[str, str]]:
+    """Yield the event's name and the text of each finding, which is (place of the window, window, text).
+
+    Of a repeated event, only the findings of one repetition are yielded, and the name counts the others.
+    """
+    by_number = defaultdict[int, dict[str, list[str]]](dict)
+    for place, window, text in findings:
+        by_number[window.number_at(place)].setdefault(window.name_at(place), []).append(text)
+    for number, by_name in by_number.items():
+        name, texts = next(iter(by_name.items()))
+        if len(by_name) > 1:
+            name = f"event {number} in {len(by_name)} repetitions"
+        yield from ((name, text) for text in texts)
 
 
 def generator_remarks(rows: Sequence[EventResult]) -> Iterator[str]:
@@ -218,10 +232,12 @@ def _generator_delays(rows: Sequence[EventResult]) -> tuple[int, list[str]]:
     overloaded = []
     for number, row in numbered(rows):
         if row.held > HELD_SHARE_MAX * row.requests:
-            overloaded.append(_called(number, row))
+            overloaded.append((number, row))
         else:
             excused += row.held
-    return excused, overloaded
+    names = [_called(number, row) for number, row in overloaded if not number]
+    of_events = once_per_event((number, row.window, "") for number, row in overloaded if number)
+    return excused, [*names, *(name for name, _ in of_events)]
 
 
 def _called(number: int, row: EventResult) -> str:

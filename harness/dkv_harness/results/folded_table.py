@@ -21,6 +21,7 @@ from operator import attrgetter
 
 from dkv_harness.results import event_costs
 from dkv_harness.results.event_result import REST, WARM_UP, EventResult, EventWindow
+from dkv_harness.results.late_failures import is_during_repair
 from dkv_harness.results.request_log import Alike, Request, Route
 from dkv_harness.results.stalls import Outages
 from dkv_harness.results.window_counts import LongestStalls, WindowCounts
@@ -198,15 +199,17 @@ class FoldedTable:
             self._succeeded[window.from_s] += len(ends_s) - len(self._ends_s)
 
     def _note_failure(self, failure: Request) -> None:
-        """Keep a failure that ended outside its own period, or before the first event's window.
+        """Keep a failure that was due during a repair, or ended outside its period or before the first event's window.
 
-        The latter are told apart by the tenth of a second, since the verdict may blame them on that event.
+        The last are told apart by the tenth of a second, since the verdict may blame them on that event.
         """
         own_end_s, last_end_s = (self.period_at(at_s)[1] for at_s in (failure.began_s, failure.ended_s))
         is_before_events = len(self._windows) > 1 and failure.ended_s < self._windows[1].from_s
-        if is_before_events or own_end_s != last_end_s:
+        window, _ = self.period_at(failure.began_s)
+        is_repairing = window is not None and is_during_repair(window, failure.began_s)
+        if is_before_events or is_repairing or own_end_s != last_end_s:
             tenth_s = round(failure.ended_s, 1) if is_before_events else None
-            key = own_end_s, last_end_s, tenth_s, failure.code, failure.is_write
+            key = own_end_s, last_end_s, tenth_s, is_repairing, failure.code, failure.is_write
             self.late_failures[self._alike.setdefault(key, failure)] += 1
 
     def _add_late(self, request: Request) -> None:

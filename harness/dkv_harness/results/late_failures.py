@@ -1,7 +1,8 @@
-"""Moves each failure to the row of the event during which it occurred. Pure.
+"""Moves each failure to the row of the event that caused it. Pure.
 
 A request is counted in the window in which it was due. But a slow request may be under way for seconds before an event
-makes it fail. In the quiet window's row, no requirement on events would see that failure.
+makes it fail, so a failure belongs to the event during which it occurs. The exception is an outage that lasts until a
+command ends its fault. The requests that were sent into it are the fault's, however late they fail.
 
 Invariant: each failure is in exactly one row, and one that an event excuses is never in a row before the first event.
 """
@@ -14,6 +15,7 @@ from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
+from dkv_harness.cluster.verbs import repairs
 from dkv_harness.results.event_result import REST, WARM_UP, EventResult, EventWindow, KindCost
 from dkv_harness.results.request_log import Request
 
@@ -24,20 +26,24 @@ Failures = Counter[tuple[str, bool]]
 
 ROUNDING_S = 0.05
 """The verdict knows the time of a failure to the nearest tenth of a second."""
+FAULTS_MAX = 10
+"""How many earlier faults of one outage are kept, so that a list of thousands of events takes linear time."""
 
 
 def moved(
     rows: Sequence[EventResult], failures: Mapping[Request, int], excused_from_s: float = math.inf
 ) -> list[EventResult]:
-    """Return the table with ``failures`` in the rows in which they occurred. Their latencies and stalls stay.
+    """Return the table with ``failures`` in the rows that they belong to. Their latencies and stalls stay.
 
-    ``failures`` counts failed requests, and needs only those that ended outside their own window. From
-    ``excused_from_s`` on, the verdict blames failures on an event. That can be before the first event's window opens.
+    ``failures`` counts failed requests, and needs only those that ended outside their own window or
+    ``is_during_repair``. From ``excused_from_s`` on, the verdict blames failures on an event. That can be before the
+    first event's window opens.
     """
     events = sorted((row.window.from_s, index) for index, row in enumerate(rows) if index and _is_measured(row))
     if not events:
         return [*rows]
     opened_s = [from_s for from_s, _ in events]
+    outages = _outages(rows, [index for _, index in events])
 
     def place_at(at_s: float) -> Place:
         before = bisect_right(opened_s, at_s)
@@ -49,14 +55,20 @@ def moved(
 
     leaving = defaultdict[Place, Failures](Counter)
     arriving = defaultdict[Place, Failures](Counter)
+    failed_later = Counter[Place]()
     for request, count in failures.items():
         source = place_at(request.began_s)
         target = place_at(request.ended_s)
         if target in (WARM_UP, 0) and request.ended_s >= excused_from_s - ROUNDING_S:
             target = events[0][1]
+        if source in outages and is_during_repair(rows[int(source)].window, request.began_s):
+            target = outages[source]
+        elif target in outages and rows[outages[target]].window.from_s <= request.began_s:
+            target = source
         if target not in (source, WARM_UP, 0) and (target != REST or source in (WARM_UP, 0)):
             leaving[source][request.code, request.is_write] += count
             arriving[target][request.code, request.is_write] += count
+            failed_later[source] += 0 if target == outages.get(source) else count
 
     by_place: dict[Place, EventResult] = dict(enumerate(rows))
     by_place.update(rows[0].outside.items())
@@ -64,9 +76,32 @@ def moved(
         by_place[place] = _with(by_place.get(place, EventResult(EventWindow(REST))), own, 1)
     for place, own in leaving.items():
         if place in by_place:  # A reset of the statistics empties the rows outside the windows.
-            by_place[place] = replace(_with(by_place[place], own, -1), failed_later=own.total())
+            by_place[place] = replace(_with(by_place[place], own, -1), failed_later=failed_later[place])
     outside = {place: row for place, row in by_place.items() if isinstance(place, str)}
     return [replace(by_place[0], outside=outside), *(by_place[index] for index in range(1, len(rows)))]
+
+
+def is_during_repair(window: EventWindow, at_s: float) -> bool:
+    """Whether a window is that of a repair, such as ``start all``, whose command was still running at this time."""
+    return window.from_s <= at_s < (window.done_s or math.inf) and repairs.is_repair(window.command)
+
+
+def _outages(rows: Sequence[EventResult], indexes: Sequence[int]) -> dict[Place, int]:
+    """Map each event that ends an outage to the event that began it. ``indexes`` has the events in their order.
+
+    A fault is an outage for as long as no row has recovered since. A row that is not finished counts as unrecovered.
+    """
+    found: dict[Place, int] = {}
+    faults: list[int] = []
+    for index in indexes:
+        row = rows[index]
+        if ended := [fault for fault in faults if repairs.ends(row.command, rows[fault].command)]:
+            found[index] = ended[-1]
+        if row.recovery_ms not in (None, math.inf):
+            faults.clear()
+        elif repairs.is_fault(row.command):
+            faults = [*faults[-FAULTS_MAX:], index]
+    return found
 
 
 def _is_measured(row: EventResult) -> bool:

@@ -48,7 +48,7 @@ def _summary(rows: Sequence[EventResult]) -> EventResult:
         unrecovered_ms=_unrecovered_ms(rows) if medians["recovery_ms"] == math.inf else None,
         requests=sum(row.requests for row in rows),
         failures=sum((row.failures for row in rows), Counter[str]()),
-        failed_later=sum(row.failed_later or 0 for row in rows),
+        failed_later=sum(row.failed_later for row in rows),
         writes=_kind_summary([row.writes for row in rows if row.writes]),
         reads=_kind_summary([row.reads for row in rows if row.reads]),
         stalls_ms={route: _median_stall_ms(route, rows) for route in routes},
@@ -87,16 +87,24 @@ def _median(values: Iterable[float | None]) -> float | None:
 
 
 def charts(rows: Sequence[EventResult]) -> Iterator[Strip]:
-    """Yield plots of the distribution of each repeated event's stall. ``rows`` is a summarised table."""
+    """Return plots of the distribution of each repeated event's stall. ``rows`` is a summarised table."""
     stalls_ms = [
-        (wording.truncated(f"{number} {row.command}", LABEL_MAX), values)
-        for number, row in enumerate(rows)
-        if row.repetitions and (values := row.repeated_stalls_ms) and 0 < values.low < math.inf
+        (f"{number} {row.command}", row.repeated_stalls_ms) for number, row in enumerate(rows) if row.repetitions
+    ]
+    return strips("stalls", "Stall of each event", stalls_ms)
+
+
+def strips(stem: str, subject: str, labelled_ms: Iterable[tuple[str, Spread | None]]) -> Iterator[Strip]:
+    """Yield plots that have these distributions of stalls side by side."""
+    stalls_ms = [
+        (wording.truncated(label, LABEL_MAX), values)
+        for label, values in labelled_ms
+        if values and 0 < values.low < math.inf
     ]
     for part, first in enumerate(range(0, len(stalls_ms), PLOT_ROWS_MAX), 1):
         own = tuple(stalls_ms[first : first + PLOT_ROWS_MAX])
         finding = "A dot is one repetition. A box spans the quartiles, and its bar is the median"
         if endless := sum(math.isinf(ms) for _, values in own for ms in values.values):
             finding += f". Not drawn: {counted(endless, 'endless stall')}"
-        title = f"Stall of each event, over {counted(max(values.count for _, values in own), 'repetition')}"
-        yield Strip("stalls" if part == 1 else f"stalls-{part}", title, finding, "stall, ms", own, shows_values=True)
+        title = f"{subject}, over {counted(max(values.count for _, values in own), 'repetition')}"
+        yield Strip(stem if part == 1 else f"{stem}-{part}", title, finding, "stall, ms", own, shows_values=True)

@@ -13,11 +13,11 @@ from click.testing import CliRunner
 from dkv_harness.cli.main import verbs
 from dkv_harness.compare import history
 from dkv_harness.compare.history import Kept
-from dkv_harness.results import recording, statistics
+from dkv_harness.results import event_documents, recording, statistics
 from dkv_harness.results.causes import Profile
 from dkv_harness.results.changes import DEFAULTS
 from dkv_harness.results.event_costs import costs, with_outside
-from dkv_harness.results.event_result import EventWindow
+from dkv_harness.results.event_result import EventResult, EventWindow
 from dkv_harness.results.kept_events import kept_rows
 from dkv_harness.results.measurements import HIGHEST_RATE, EventList, Figure
 from dkv_harness.results.record import Caveat, Limit, Requests, Result
@@ -64,16 +64,32 @@ def load_test(
     return Recording("run", manifest, samples, (), events, (result,))
 
 
-def kill(stall_s: float, *, row_s: float = 4, lengthened_s: float = 0, failed: int = 0) -> tuple:
+def kill(stall_s: float, *, failed: int = 0) -> tuple:
     """Return the rows of a kill at 100 s, in a test that lasts until 110 s. What its row leaves is in ``rest``."""
     requests = [Request(96 + at / 100, 0.002, True, "") for at in range(1400)]
     requests[405] = requests[405]._replace(took_s=stall_s)
     for at in range(410, 410 + failed):
         requests[at] = requests[at]._replace(code="NO_LEADER")
-    window = EventWindow("kill leader", 100, 100, 100 + row_s, lengthened_s=lengthened_s)
+    window = EventWindow("kill leader", 100, 100, 104)
     rows = with_outside(costs(requests, [EventWindow("quiet", 96, 96, 100), window]), requests)
     listed = EventList("", ("kill leader",), 4, False, False)
     return tuple(kept_rows(listed, "dkv", 1, rows, 96))
+
+
+def outage(in_kill: int, in_start: int, version: str = "", lacks: str = "") -> Recording:
+    """Return a test with these failures in its two events, as read from the files of this or an older ``version``."""
+    rows: list[EventResult] = []
+    for command, failed in (("quiet", 0), ("kill all", in_kill), ("start all", in_start)):
+        row = EventResult(EventWindow(command), 9, slow_per_cent=1, recovery_ms=0, requests=800)
+        document = event_documents.whole(len(rows), replace(row, failures=Counter(TIMEOUT=failed)), 0)
+        document.pop(lacks, None)
+        if version:
+            del document["definitions"]["failed"]
+        if version == "0.17":
+            del document["failed_later"]
+        rows.append(event_documents.from_whole(document))
+    listed = EventList("", ("kill all", "start all"), 4, False, False)
+    return replace(load_test(), events=tuple(kept_rows(listed, "dkv", 1, rows, 0)))
 
 
 def keep(path: Path, run: Recording) -> str:

@@ -1,6 +1,5 @@
 """``compare`` of two load tests: what a disturbance, a broken guarantee and a longer row do to the verdict."""
 
-from collections import Counter
 from dataclasses import replace
 from random import Random
 
@@ -8,16 +7,13 @@ import msgspec
 import pytest
 from dkv_harness.compare.comparison import compare
 from dkv_harness.compare.formatting import text
-from dkv_harness.results import disturbances, event_documents
+from dkv_harness.results import disturbances
 from dkv_harness.results.causes import Diagnosis, Limiter, Profile
 from dkv_harness.results.changes import Change
-from dkv_harness.results.event_result import EventResult, EventWindow
-from dkv_harness.results.kept_events import kept_rows
 from dkv_harness.results.load_record import LoadRecord, Observed
-from dkv_harness.results.measurements import EventList
 from dkv_harness.results.record import Affects, Caveat, Limit, Requests
 
-from tests.harness.compare.load_tests import BROKEN, BUSY_GENERATOR, BUSY_MACHINE, FAILED, kill, load_test
+from tests.harness.compare.load_tests import BROKEN, BUSY_GENERATOR, BUSY_MACHINE, FAILED, kill, load_test, outage
 
 LOCUST_WAS_BUSY = Diagnosis(Limiter.LOAD_GENERATOR, "Locust used 95%")
 
@@ -66,63 +62,35 @@ def test_a_slowdown_on_a_busy_machine_is_undecided_but_failed_requests_still_cou
     assert reason in found.undecided
 
 
-def of_0_16(events):
-    for row in events:
+def test_only_the_stall_is_judged_against_a_run_whose_rows_ended_earlier():
+    older = kill(0.1)
+    for row in older:
         del row.cost.definitions["to_s"]
-    return events
-
-
-@pytest.mark.parametrize(
-    ("older", "newer", "code"),
-    [
-        (of_0_16(kill(0.1)), kill(2, row_s=9, lengthened_s=5, failed=300), 0),
-        (of_0_16(kill(0.1)), kill(2, row_s=4.2, lengthened_s=0.2), 1),
-        (of_0_16(kill(0.1)), kill(2, row_s=9), 1),
-        (kill(0.1), kill(2, row_s=9, lengthened_s=5), 1),
-    ],
-    ids=["lengthened", "as long as before", "the command took longer", "both of 0.17"],
-)
-def test_an_event_is_not_judged_if_the_newer_version_measured_it_over_a_longer_period(older, newer, code):
-    found = compare(replace(load_test(), events=older), replace(load_test(), events=newer), Random(0))
-    (stall,) = (row for row in found.rows if row.unit == "ms stall")
-    assert (found.exit_code, stall.verdict) == (code, Change.SLOWER if code else Change.LENGTHENED)
-    assert stall.b > 10 * stall.a
-    assert ("Shown but not judged: event 1, kill leader" in text(found)) == (code == 0)
-
-
-def outage(in_kill, in_start, failed_later=None):
-    """Return a test with these failures in its two events, as read from its files. 0.17 kept no ``failed_later``."""
-    rows = []
-    moved = failed_later or 0
-    for command, failed, later, requests in (
-        ("quiet", 0, 0, 800),
-        ("kill all", in_kill, moved, 800 - moved),
-        ("start all", in_start, 0, 800 + moved),
-    ):
-        row = EventResult(EventWindow(command), 9, slow_per_cent=1, recovery_ms=0, requests=requests)
-        row = replace(row, failures=Counter(TIMEOUT=failed), failed_later=later)
-        document = event_documents.whole(len(rows), row, 0)
-        if failed_later is None:
-            del document["failed_later"]
-        rows.append(event_documents.from_whole(document))
-    listed = EventList("", ("kill all", "start all"), 4, False, False)
-    return replace(load_test(), events=tuple(kept_rows(listed, "dkv", 1, rows, 0)))
+    found = compare(replace(load_test(), events=older), replace(load_test(), events=kill(2, failed=300)), Random(0))
+    judged = {row.column: row.verdict for row in found.rows if row.column and row.verdict is not Change.REDEFINED}
+    assert judged == {"stall_ms": Change.SLOWER}
 
 
 @pytest.mark.parametrize(
     ("a", "b", "verdicts", "code"),
     [
-        (outage(600, 0), outage(330, 270, 270), [Change.REDEFINED, Change.REDEFINED], 0),
-        (outage(330, 270, 270), outage(600, 0), [Change.REDEFINED, Change.REDEFINED], 0),
-        (outage(600, 0), outage(590, 270, 10), [Change.SAME, Change.SLOWER], 1),
-        (outage(600, 0, 0), outage(330, 270, 270), [Change.FASTER, Change.SLOWER], 1),
+        (outage(330, 270, "0.18"), outage(600, 0), [Change.REDEFINED, Change.REDEFINED], 0),
+        (outage(600, 0), outage(330, 270, "0.18"), [Change.REDEFINED, Change.REDEFINED], 0),
+        (outage(600, 0, "0.17"), outage(330, 270, "0.18"), [Change.REDEFINED, Change.REDEFINED], 0),
+        (outage(600, 0, "0.18"), outage(330, 270, "0.18"), [Change.FASTER, Change.SLOWER], 1),
+        (outage(600, 0), outage(330, 270), [Change.FASTER, Change.SLOWER], 1),
     ],
-    ids=["late failures", "the newer run first", "other failures", "both of 0.18"],
 )
-def test_failures_are_not_judged_if_0_17_counted_them_for_an_earlier_event(a, b, verdicts, code):
+def test_the_failures_of_events_are_judged_only_between_versions_that_count_them_alike(a, b, verdicts, code):
     found = compare(a, b, Random(0))
     assert ([row.verdict for row in found.rows if row.column == "failed"], found.exit_code) == (verdicts, code)
-    assert ("Shown but not judged: the failures of event 1, kill all; event 2" in text(found)) == (code == 0)
+    assert ("Shown but not judged: failures of event 1, kill all; failures of" in text(found)) == (code == 0)
+
+
+def test_a_result_that_an_old_run_lacks_is_not_judged_but_the_others_are():
+    found = compare(outage(0, 0, lacks="slow_per_cent"), outage(600, 0), Random(0))
+    verdicts = {row.column: row.verdict for row in found.rows if row.what == "event 1, kill all"}
+    assert verdicts == {"stall_ms": Change.SAME, "slow_per_cent": Change.REDEFINED, "failed": Change.SLOWER}
 
 
 @pytest.mark.parametrize(("instances", "code"), [(0, 2), (2, 2), (200, 0)])

@@ -297,3 +297,9 @@ def test_a_note_says_that_the_next_event_came_before_a_recovery():
     event = replace(event, cost=replace(event.cost, recovery_ms=float("inf"), unrecovered_ms=7740))
     found = comparison.compare(run, replace(run, events=(quiet, event)), Random(0))
     assert "In B the next event came before the recovery from event 1, which counts as ∞." in found.warnings
+
+
+def test_the_table_has_a_column_for_the_result_that_regressed():
+    found = judged(*(with_names({"buy": ms, "look": 10}) for ms in (10, 10, 90)))
+    (marked,) = (cells for cells in trend.columns(found).values() if cells[-1].has_regressed)
+    assert [cell.text for cell in marked] == ["10.0", "10.0", "90.0"]

@@ -89,7 +89,7 @@ def limit(value: float, note: str = "") -> tuple[Figure, ...]:
         (limit(0), {}, 1),
         (limit(500, "the test ended before the search did"), {}, 2),
         (limit(500), {"load": {"require": "p99<1ms"}}, 2),
-        (limit(500), {"definitions": {HIGHEST_RATE: 2}}, 2),
+        (limit(500), {"definitions": {HIGHEST_RATE: 2}}, 0),
         ((), {}, 0),
     ],
 )
@@ -157,8 +157,8 @@ def test_a_metric_is_not_judged_if_its_definition_differs_between_the_runs() -> 
     for row in older.events:
         row.cost.definitions.clear()
     found = compare(older, killed(range(300), 0.02), Random(1))
-    assert ([row.unit for row in found.rows if row.verdict == "not judged"], found.exit_code) == (["ms to recover"], 2)
-    assert compare(older, killed(range(100), 0.06), Random(1)).exit_code == 1, "the share of slow requests is judged"
+    assert ([row.unit for row in found.rows if row.verdict == "not judged"], found.exit_code) == (["ms to recover"], 0)
+    assert compare(older, killed([5], 1), Random(1)).exit_code == 1, "the stall is judged"
 
 
 @pytest.mark.parametrize(
@@ -171,7 +171,7 @@ def test_recovery_time_as_defined_in_version_0_15_is_shown_but_not_judged(after:
     found = compare(older, after, Random(1))
     assert [row.verdict for row in found.rows if row.unit == "ms to recover"] == ["not judged"]
     assert found.exit_code == code
-    assert "Recovery is shown but not judged" in text(found)
+    assert "Shown but not judged: recovery of event 1" in text(found)
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.harness.compare.load_tests import BUSY_MACHINE, keep, kept, load_test
+from tests.harness.compare.load_tests import BUSY_MACHINE, keep, kept, load_test, outage
 from tests.paths import ROOT
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(shutil.which("jq") is None, reason="jq is not installed")]
@@ -55,6 +55,17 @@ def test_the_ci_workflow_deletes_old_runs_only_after_a_passing_comparison(tmp_pa
     assert min(path.name for path in (tmp_path / "history").glob("[!.]*")) == oldest
     assert "tonight" in (tmp_path / "summary.md").read_text()
     assert (tmp_path / "trend.html").exists()
+
+
+@pytest.mark.parametrize(("last_failed", "code"), [(100, 0), (500, 1)])
+def test_the_workflow_judges_each_result_against_the_runs_that_have_its_definition(tmp_path, last_failed, code):
+    runs = [*[outage(0, 100, "0.18")] * 5, *[outage(100, 0)] * 5, outage(last_failed, 0)]
+    for number, run in enumerate(runs, 1):
+        keep(tmp_path / f"history/night-{number:02}", run)
+    assert run_step(tmp_path, JUDGE).returncode == code
+    verdict = (tmp_path / "verdict.txt").read_text()
+    assert verdict.count("no regression") == 10 - code
+    assert ("REGRESSION: failures of event 1, kill all: 12% → 62%" in verdict) == bool(code)
 
 
 def test_the_workflow_fails_from_the_fifth_night_in_a_row_without_a_verdict(tmp_path):

@@ -217,3 +217,17 @@ def test_a_note_says_that_the_next_event_came_before_a_recovery(unrecovered_ms):
     event = window("kill all", 45, recovery_ms=float("inf"), unrecovered_ms=unrecovered_ms)
     text = tables.text(curve_of([msgspec.structs.replace(round_of(30, 45), events=(event,))]))
     assert ("With nodes 3, the next event came before the recovery from event 1," in text) == bool(unrecovered_ms)
+
+
+def test_a_repeated_event_shows_the_distribution_of_its_stall_for_each_configuration():
+    def repeated(*p99s_ms):
+        event = replace(window("kill leader", p99s_ms[1]), repetitions=tuple(window("", ms) for ms in p99s_ms))
+        return msgspec.structs.replace(round_of(30, 40), events=(event,))
+
+    curve = curve_of([repeated(10, 20, 90)], [repeated(30, 40, 50)])
+    head, *_, three, five = tables.by_event(curve)
+    assert head[2:5] == ["stall median ms", "stall p90 ms", "stall max ms"]
+    assert (three[2:5], five[2:5]) == (["40.0", "180", "180"], ["80.0", "100", "100"])
+    (chart,) = event_charts.distributions(curve)
+    assert [(label, values.values) for label, values in chart.rows] == [("3", (20, 40, 180)), ("5", (60, 80, 100))]
+    assert next(tables.records(curve))["event_1_stall_max_ms"] == 180

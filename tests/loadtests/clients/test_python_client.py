@@ -42,7 +42,7 @@ def test_connections_are_opened_gradually_and_stay_within_the_open_file_limit(
 @pytest.mark.slow
 def test_running_out_of_file_descriptors_has_its_own_error_code(client, monkeypatch):
     monkeypatch.setattr("dkv.client.transport.pool_sync.dial", Mock(side_effect=OSError(errno.EMFILE, "")))
-    assert client.do({"cmd": "get", "key": "a", "level": "none"}, Mock()) == NO_FILES
+    assert client.do({"cmd": "get", "key": "a", "level": "none"}, Mock(), Mock()) == NO_FILES
 
 
 @pytest.mark.parametrize(

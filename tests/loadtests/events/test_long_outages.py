@@ -162,8 +162,8 @@ def test_the_top_of_the_page_shows_an_outage_and_not_only_its_repair() -> None:
     windows = lengthening_of(ledger).windows([QUIET, KILL, START], now_s)
     for rows in (RunningTable(ledger).rows(windows, now_s), table.rows(ledger, [], windows, KILL.from_s)):
         assert text_of(page.worst_event(rows)) == (
-            "Worst: event 1, kill: stall 16.8 s, 295 failures "
-            "Latest: event 2, start: stall 2.01 s, 40 failures Table of events"
+            "Worst: event 1, kill: stall 16.8 s, 315 failures "
+            "Latest: event 2, start: stall 2.01 s, 20 failures Table of events"
         )
 
 

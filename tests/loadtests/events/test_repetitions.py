@@ -6,8 +6,9 @@ from random import Random
 import pytest
 from dkv_harness.compare import comparison, settings
 from dkv_harness.experiment.event_driver import planned_windows
-from dkv_harness.experiment.event_list import check_enough_names
+from dkv_harness.experiment.event_list import check_enough_names, repetition_warnings
 from dkv_harness.load.counters.ledger import Ledger
+from dkv_harness.load.counters.requirement import missed_so_far
 from dkv_harness.load.options import flags
 from dkv_harness.load.pages import page, results
 from dkv_harness.load.verdict.failures import Disturbances
@@ -17,7 +18,7 @@ from dkv_harness.results.event_result import EventResult, EventWindow
 from dkv_harness.results.kept_events import kept_rows
 from dkv_harness.results.measurements import EventList
 
-from tests.harness.compare.load_tests import keep, load_test
+from tests.harness.compare.load_tests import judged, keep, load_test
 from tests.loadtests.pages.outcomes import outcome
 
 CRASHES = "kill leader; start all"
@@ -106,6 +107,28 @@ def test_a_list_that_brings_its_nodes_back_can_be_repeated(events):
     assert plan_of(events, 2).schedule[-1].repetition == 2
 
 
+@pytest.mark.parametrize(
+    ("events", "warns"),
+    [
+        ("slow-disk follower 1s", True),
+        ("slow-disk follower 1s; slow-disk follower 0ms", True),
+        ("partition n1/n2,n3; heal n1 n2", True),
+        ("flood batches", True),
+        ("slow-disk follower 1s; heal", False),
+        ("slow-disk follower 1s; slow-disk all 0ms", False),
+        ("slow-link n1 n2 1s; slow-link n1 n2 0ms", False),
+        ("slow-cpu leader 10%; restart all", False),
+        ("app-slow web 1s; app-slow web 0ms", False),
+        ("kill leader; start any", False),
+        ("all", False),
+        ("busy", False),
+    ],
+)
+def test_a_repeated_fault_that_nothing_ends_gets_a_warning(events, warns):
+    listed = plan_of(events, 2).events
+    assert (len(repetition_warnings(listed, 2)), repetition_warnings(listed, 1)) == (warns, [])
+
+
 def test_the_time_of_the_first_event_applies_once():
     assert [event.at_s for event in plan_of(f"at 9s {CRASHES}", 2).schedule] == [9, None, None, None]
 
@@ -145,6 +168,26 @@ def test_a_requirement_must_hold_in_every_repetition(required, finding):
     assert not verdict.result.events[0].terms[required].held
 
 
+@pytest.mark.parametrize(
+    ("required", "value"), [("1.stall.p90<700ms", 600), ("events.stall.p50<1s", 0.2), ("1.write-stall.p99<1s", 0.9)]
+)
+def test_a_requirement_may_name_a_percentile_over_the_repetitions(required, value):
+    verdict = played(required=required)
+    assert (verdict.findings[0].value, verdict.held) == (pytest.approx(value), True)
+    assert verdict.result.events[0].terms[required].value == pytest.approx(value)
+    assert not missed_so_far(verdict.plan.terms, verdict.costs)
+    assert "was 600ms" in played(required="1.stall.p90<500ms").missed[0]
+
+
+def test_the_headline_has_each_median_and_one_warning_for_all_repetitions():
+    verdict = played()
+    headline = page.event_medians(verdict.event_rows)
+    assert ("median stall 250 ms" in headline, "Event 2, start all" in headline) == (True, True)
+    for number, row in enumerate(verdict.costs[1::2]):
+        row.window.warnings = (f"WARNING: n{number} was slow",)
+    assert [text for text in verdict.warnings if "was slow" in text] == ["event 1 in 10 repetitions: n0 was slow"]
+
+
 def test_a_repetition_in_which_a_fleet_lost_nothing_counts_with_a_stall_of_zero():
     flag = {("flag", "FLEET"): 10}
     rare = {("lock", "FLEET"): 900, ("registration", "FLEET"): 800, ("lock", "GET"): 700}
@@ -181,3 +224,16 @@ def test_kept_runs_are_compared_by_their_medians_and_only_with_the_same_count(tm
     assert "the events run 2 times" in settings.different_settings(usual, fewer)
     for row in (outlier.events[1].cost, outlier.results[0].events[0]):
         assert [each.stall_ms for each in (row, *row.repetitions)] == pytest.approx([100, 100, 1500, 100])
+
+
+@pytest.mark.parametrize(
+    ("stalls_s", "code"),
+    [([0.1, 1.1, 0.1, 1.1, 0.15], 1), ([0.1, 0.1, 1.9, 0.1, 0.1], 0), ([0.1, 0.7, 0.1, 0.8, 0.2], 0)],
+    ids=["two long stalls", "one may be chance", "two repeated elections"],
+)
+def test_the_tail_of_a_repeated_stall_is_judged(tmp_path, stalls_s, code):
+    usual = kept(tmp_path / "a", [0.1, 0.1, 0.1, 0.15, 0.3])
+    later = kept(tmp_path / "b", stalls_s)
+    found = comparison.compare(usual, later, Random(0))
+    assert [row.unit for row in found.rows if row.is_regression] == ["ms tail stall"] * code
+    assert (found.exit_code, judged(usual, usual, later).exit_code) == (code, code)

@@ -61,10 +61,49 @@ def test_a_failure_is_in_the_row_of_the_event_during_which_it_occurred(began_s, 
     assert not verdict.held
 
 
-def test_the_limits_of_both_events_count_a_failure_that_spans_them():
+def test_only_the_limit_of_the_row_that_has_a_failure_counts_it():
     verdict = verdict_of(ledger_of([(9, 13)]), "1.failures=0,2.failures=0")
-    assert [finding.value for finding in verdict.findings] == [1, 1]
+    assert [finding.value for finding in verdict.findings] == [0, 1]
     assert "1 request from event 1 failed only later" in "\n".join(verdict.table(0))
+
+
+def outage(fault, end, from_s, to_s):
+    """Return a fault at 8 s, its end from 12 s to 14 s, and requests that time out if they are sent in a period."""
+    windows = [WINDOWS[0], EventWindow(fault, 7.75, 8, 11.75, done_s=8), EventWindow(end, 11.75, 12, 18, done_s=14)]
+    ledger = Ledger(0)
+    ledger.keeps_requests = True
+    sent_s = [tenth / 10 + 0.01 for tenth in range(10 * END_S)]
+    outcomes = [(at_s, *((2, "TIMEOUT") if from_s <= at_s < to_s else (0.01, ""))) for at_s in sent_s]
+    for request in sorted((at_s + took_s, took_s, "POST", "set", code) for at_s, took_s, code in outcomes):
+        ledger.note(*request)
+    ledger.advance(END_S)
+    return ledger, windows
+
+
+@pytest.mark.parametrize("folds", [False, True])
+@pytest.mark.parametrize(
+    ("fault", "end", "from_s", "to_s", "failed"),
+    [
+        ("kill majority", "start all", 8, 13, [50, 0]),
+        ("kill n1,n2, by hand", "start all, by hand", 8, 13, [50, 0]),
+        ("slow-disk all 9s", "slow-disk all 0ms", 8, 13, [50, 0]),
+        ("kill majority", "start all", 8, 15, [60, 10]),
+        ("kill majority", "restart all", 8, 13, [38, 12]),
+        ("kill follower", "restart all", 12, 13, [0, 10]),
+        ("kill follower", "start all", 12, 13, [0, 10]),
+        ("slow-disk all 9s", "kill leader", 8, 13, [18, 32]),
+    ],
+)
+def test_the_requests_that_were_sent_into_an_outage_count_for_its_fault(fault, end, from_s, to_s, failed, folds):
+    ledger, windows = outage(fault, end, from_s, to_s)
+    plan = replace(plan_of("1.failures=0,2.failures=0"), has_our_users=False)
+    ledger.require(plan.terms)
+    assert [row.failed for row in RunningTable(ledger).rows(windows, END_S)[1:]] == failed
+    if folds:
+        list(ledger.fold(END_S + folding.SETTLE_S, windows))
+    verdict = judge(ledger, Happened(windows, Disturbances(7.75, [8, 14])), plan)
+    assert [row.failed for row in verdict.costs[1:]] == failed
+    assert [finding.value for finding in verdict.findings] == failed
 
 
 def test_a_request_that_hangs_since_just_before_an_event_counts_for_it():

@@ -101,7 +101,9 @@ def chosen(clients: str, systems: Sequence[str]) -> tuple[str, ...]:
 
 def minutes(events: Sequence[Event], window_s: float, systems: int, rounds: int) -> float:
     """Estimate a run's duration in minutes, assuming that no event is skipped."""
-    lengths_s = (min(window_s, HEALED_S) if event.ends_a_fault else window_s + event_driver.LEAD_S for event in events)
+    lengths_s = (
+        min(window_s, HEALED_S) if event.is_instant_repair else window_s + event_driver.LEAD_S for event in events
+    )
     windows_s = window_s + sum(lengths_s) + max(event.at_s or 0 for event in events)
     return systems * rounds * (START_S + windows_s) / 60
 

@@ -51,6 +51,8 @@ class Quantity:
     show: Callable[[float], str]
     allows: Callable[[float], bool]
     allowed: str
+    harmless: float | None = None
+    """The value with which a command ends its own fault, such as a delay of 0."""
 
     def fits(self, text: str) -> bool:
         """Return True if ``text`` is a valid value. Otherwise raise a UsageError that explains the expected format."""
@@ -135,15 +137,21 @@ DELAY = Quantity(
     show=lambda delay_s: f"{delay_s * 1000:g} ms",
     allows=lambda delay_s: 0 < delay_s <= DELAY_S_MAX,
     allowed=f"in seconds, above 0 and up to {DELAY_S_MAX:g}",
+    harmless=0,
 )
-SHARE = Quantity("SHARE", parse_share, _per_cent, lambda it: 0.01 <= it <= 1, "a fraction of the time from 0.01 to 1")
-PROBABILITY = Quantity("SHARE", parse_probability, _per_cent, lambda it: 0 < it <= 1, "a fraction above 0 and up to 1")
+SHARE = Quantity(
+    "SHARE", parse_share, _per_cent, lambda it: 0.01 <= it <= 1, "a fraction of the time from 0.01 to 1", harmless=1
+)
+PROBABILITY = Quantity(
+    "SHARE", parse_probability, _per_cent, lambda it: 0 < it <= 1, "a fraction above 0 and up to 1", harmless=0
+)
 RATE = Quantity(
     "RATE",
     parse_rate,
     show=lambda rate_bytes_s: f"{rate_bytes_s / 1000:g} kB/s" if rate_bytes_s else "unlimited",
     allows=lambda rate_bytes_s: 1 <= rate_bytes_s <= RATE_BYTES_S_MAX,
     allowed=f"in bytes per second, from 1 to {RATE_BYTES_S_MAX:g}",
+    harmless=0,
 )
 JUMP = Quantity(
     "TIME",

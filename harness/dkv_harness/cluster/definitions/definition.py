@@ -45,7 +45,7 @@ class Definition:
     synonym: str = ""
     """Another name that users may type for the command. Unlike ``alias``, it is not used in the log of actions."""
     ended_by: tuple[str, ...] = ()
-    """The commands that end the fault, the usual one first."""
+    """The commands that end the fault. The first is its *repair*, which does nothing else (``verbs.repairs``)."""
     deposes: bool = False
     """Whether the command may immediately take out the leader. If so, the command line reports the new leader."""
     waits: bool = False

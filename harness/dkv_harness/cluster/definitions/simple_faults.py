@@ -117,7 +117,7 @@ SLOW_CPU = SimpleFault(
     "Let the selected nodes run for only a share of every 100 ms. 100% or `heal` ends it.",
     Ability.PROCESS,
     alias="throttle",
-    ended_by=("heal", "resume", "kill", "stop"),
+    ended_by=("heal", "resume", "restart", "roll", "kill", "stop"),
     part=Part.CPU,
     field="share",
     quantity=arguments.SHARE,

@@ -41,6 +41,7 @@ _process = partial(Action, needs=Ability.PROCESS, deposes=True, clicks=(1,))
 _cut = partial(Action, needs=Ability.CUT, deposes=True, ended_by=("heal",))
 _members = partial(Action, needs=Ability.MEMBERS, waits=True)
 _ENDS_A_FAULT = dict.fromkeys((Interface.FIXTURE, Interface.CHAOS), "each fault is ended when its time is over")
+_STARTS = ("start", "restart", "roll")
 _KIND = Word("KIND", r"\S+")
 
 PROCESSES = (
@@ -49,7 +50,7 @@ PROCESSES = (
         "leader",
         "Send nodes a signal (SIGKILL).",
         run=lambda cluster, selector, number=signal.SIGKILL: cluster.kill(selector, number),
-        ended_by=("start",),
+        ended_by=_STARTS,
     ),
     _process(
         "start",
@@ -65,7 +66,7 @@ PROCESSES = (
         "n2",
         "End nodes gracefully (SIGTERM).",
         run=Cluster.stop,
-        ended_by=("start",),
+        ended_by=_STARTS,
         waits=True,
         absent={Interface.FIXTURE: "`stop()` ends the whole cluster there; `cluster.cluster.stop` is this command"},
     ),
@@ -92,7 +93,7 @@ PROCESSES = (
         "leader",
         "Freeze nodes (SIGSTOP). They answer nothing until they are resumed.",
         run=Cluster.pause,
-        ended_by=("resume", "kill", "stop"),
+        ended_by=("resume", "restart", "roll", "kill", "stop"),
     ),
     _process(
         "resume", "all", "Resume paused nodes (SIGCONT).", run=Cluster.resume, deposes=False, absent=_ENDS_A_FAULT

@@ -15,9 +15,10 @@ from typing import Any
 from gevent.lock import Semaphore
 from gevent.pool import Group
 
-from dkv.client import Client, DkvError, Event, EventType
-from dkv_harness.load.clients import asyncio_loop, open_files, records
-from dkv_harness.load.clients.replies import NO_FILES
+from dkv.client import CasMismatch, Client, DkvError, Event, EventType
+from dkv.client.waits import is_outage
+from dkv_harness.load.clients import asyncio_loop, open_files
+from dkv_harness.load.clients.replies import NO_FILES, Answer
 from dkv_harness.load.clients.targets import Access
 
 OPENING_KEY = "load"
@@ -40,8 +41,8 @@ A user may need a connection to each node.
 DIALS_MAX = 32
 """The most connections that are opened at once. Hundreds would wait for each other's handshakes until they time out."""
 
-_ANSWERED_BY: ContextVar[list[str]] = ContextVar("answered_by")
-"""The list that collects the addresses of the nodes that answer the current operation.
+_ANSWER: ContextVar[Answer] = ContextVar("answer")
+"""The answer to the current operation, which gets the address of the node that has given it.
 
 A context variable works here because dkv's client reports an answer in the same greenlet or task that made the call.
 """
@@ -68,7 +69,7 @@ class PythonClient:
         def on_event(event: Event) -> None:
             if event.node and event.type is EventType.OK and event.key != OPENING_KEY:
                 on_answer(event.node)
-                _ANSWERED_BY.get([]).append(event.node)
+                _ANSWER.get(Answer()).node = event.node
 
         kind: Any = Client
         if is_async:
@@ -102,26 +103,27 @@ class PythonClient:
 
     def _get_at_once(self, count: int, level: str) -> bool:
         get = {"cmd": "get", "key": OPENING_KEY, "level": level}
-        codes = Group().map(lambda command: self.do(command, on_empty=lambda: None), [get] * count)
+        codes = Group().map(lambda command: self.do(command, lambda: None, Answer()), [get] * count)
         return not any(codes)
 
-    def do(
-        self, command: Mapping[str, Any], on_empty: Callable[[], None], answered_by: list[str] | None = None
-    ) -> str | None:
+    def do(self, command: Mapping[str, Any], on_empty: Callable[[], None], answer: Answer) -> str | None:
         """Run one operation, including the client's retries. Return its error code, or None if it succeeded.
 
-        A read that finds nothing calls ``on_empty``. The node that answers is appended to ``answered_by``.
+        It fills in ``answer``. A read that finds nothing calls ``on_empty``.
         """
 
         def call() -> Any:
-            _ANSWERED_BY.set([] if answered_by is None else answered_by)
+            _ANSWER.set(answer)
             return self._call(command)
 
         try:
-            result = self._finish(call)
+            answer.value = self._finish(call)
+        except CasMismatch:
+            return None
         except DkvError as error:
+            answer.rejection = "" if is_outage(error) else str(error)
             return failure_code(error)
-        if result is None:
+        if answer.value is None:
             on_empty()
         return None
 
@@ -134,12 +136,14 @@ class PythonClient:
             case "get":
                 return client.get(command["key"], command["level"])
             case "set":
-                return client.set(command["key"], command["val"], ttl=command.get("ttl"))
+                return client.set(command["key"], command["val"], ttl=command.get("ttl"), cas=command.get("cas"))
+            case "incr":
+                return client.incr(command["key"], command["by"], ttl=command.get("ttl"))
             case "delete":
-                return client.delete(command["key"])
+                return client.delete(command["key"], cas=command.get("cas"))
             case "scan":  # Taking the first item fetches the whole page.
                 items = client.scan(
-                    records.PREFIX, after=command["after"], level=command["level"], page_size=command["limit"]
+                    command["prefix"], after=command["after"], level=command["level"], page_size=command["limit"]
                 )
                 return anext(items, None) if self._is_async else next(items, None)
             case _:

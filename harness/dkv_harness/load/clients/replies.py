@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import json
 import re
+from base64 import b64decode
 from collections.abc import Mapping
+from dataclasses import dataclass
 from typing import Any
 
 import msgspec
@@ -100,6 +102,18 @@ class Response:
         return json.loads(self.content)
 
 
+@dataclass(slots=True)
+class Answer:
+    """What a client has learned from one operation, besides its error code."""
+
+    node: str = ""
+    """The address of the node that has answered."""
+    value: Any = None
+    """What dkv's Python client returns for this operation."""
+    rejection: str = ""
+    """The error's message, if the request itself was at fault."""
+
+
 class _Headers(dict[str, str]):
     """A dict of headers with case-insensitive lookup."""
 
@@ -134,14 +148,14 @@ def usual_reply(data: bytes) -> Response | None:
 def failure(status: int, body: bytes | None, error: BaseException | None, *, mutates: bool) -> str | None:
     """Return the error code of a request, or None if it succeeded.
 
-    A 2xx status and KEY_NOT_FOUND count as success. ``status`` is 0 if there was no reply.
+    A 2xx status, KEY_NOT_FOUND and CAS_MISMATCH count as success. ``status`` is 0 if there was no reply.
     """
     if status == 0:
         return _no_reply(error, mutates)
     if 200 <= status < 300:
         return None
     code = document(body).get("code")
-    if status == 404 and code == "KEY_NOT_FOUND":
+    if (status, code) in ((404, "KEY_NOT_FOUND"), (409, "CAS_MISMATCH")):
         return None
     return str(code) if code else f"HTTP_{status}"
 
@@ -177,6 +191,20 @@ def is_write(request_type: str, name: str) -> bool:
     if request_type == fleet_rows.METHOD:
         return name in fleet_rows.WRITES
     return name not in ("kv:get", "kv:scan", "kv:watch", "kv:event") and str(request_type).upper() not in READ_METHODS
+
+
+def rejection_in(response: Response) -> str:
+    """Return the node's message if it has rejected a request as wrong, or else ""."""
+    return str(document(response.content).get("error", "")) if 400 <= response.status_code < 500 else ""
+
+
+def value_in(response: Response, operation: str) -> Any:
+    """Return what dkv's Python client would return for a get, a set or an incr with this reply, or None."""
+    fields = document(response.content) if response.status_code == 200 else {}
+    value = fields.get("revision" if operation == "set" else "val")
+    if value is not None and fields.get("encoding") == "base64":
+        return b64decode(value)
+    return int(value) if value is not None and operation == "incr" else value
 
 
 def found_nothing(response: Response) -> bool:

@@ -169,16 +169,15 @@ class Foreign(UnderLoad):
         targets[:] = [node for node in order if node.address not in self._avoided] or order
 
     def do(
-        self, client: AdaptedClient, command: dict[str, Any], on_empty: Callable[[], None] = lambda: None
+        self, client: AdaptedClient, command: dict[str, Any], on_read: Callable[[Any], None] = lambda _: None
     ) -> str | None:
         """Run a get, set or delete. Return its error code, or None if it succeeded.
 
-        If a get finds no value, ``on_empty`` is called.
+        A get passes its value to ``on_read``, or None if it has found none.
         """
         try:
             if command["cmd"] == "get":
-                if wait(client.read(command["key"])).value is None:
-                    on_empty()
+                on_read(wait(client.read(command["key"])).value)
             elif command["cmd"] == "set":
                 wait(client.write(command["key"], command["val"]))
             else:

@@ -6,7 +6,6 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any
 
-from dkv_harness.load.clients.replies import is_write
 from dkv_harness.load.counters.latency import rounded
 from dkv_harness.results.record import NodeRequests, Requests
 from dkv_harness.runtime.node_names import by_number
@@ -46,15 +45,13 @@ class LatenciesByNode:
                 found[names.get(address, address)].update(counts)
         return dict(found)
 
-    def record(self, seconds: float, names: Mapping[str, str]) -> dict[str, NodeRequests]:
+    def record(self, seconds: float, names: Mapping[str, str], reading: set[str]) -> dict[str, NodeRequests]:
         """Return each node's read and write statistics in the format of the test's saved result.
 
-        ``seconds`` is the length of the measured interval.
+        ``seconds`` is the length of the measured interval, and ``reading`` has the names of the reads.
         """
-        every = {name for _, name in self._micros}
-        writing = {name for name in every if is_write("", name)}
-        reads = self.times(every - writing, names)
-        writes = self.times(writing, names)
+        reads = self.times(reading, names)
+        writes = self.times({name for _, name in self._micros} - reading, names)
 
         def requests(times: Mapping[int, int]) -> Requests:
             count = sum(times.values())

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 
 import msgspec
 
+from dkv_harness.cluster.verbs import repairs
 from dkv_harness.load.counters import slow_requests
 from dkv_harness.load.counters.bottleneck import Cores
 from dkv_harness.load.counters.requirement import Term
@@ -17,9 +18,6 @@ from dkv_harness.results.diagnosis.order import diagnose
 from dkv_harness.results.event_result import STALL_MARGIN_MS, EventResult
 from dkv_harness.results.request_log import Alike
 from dkv_harness.runtime.node_names import listed
-
-REPAIRS = ("start", "resume", "heal", "up")
-"""The commands that end a fault. Their slow requests are mostly the end of that fault's outage."""
 
 
 def of_locust(window: Window) -> Iterator[Reading]:
@@ -106,8 +104,8 @@ def diagnosis_of(window: Window, profile: Profile, terms: Sequence[Term], level:
     found = diagnosis_in(concentrated)
     if concentrated is None:  # Requests that fail at once are an outage, but are not slow.
         is_due_to_stall = found.cause is Limiter.UNCLEAR and not focus.measure and _has_unusual_stall(evidence.rows)
-    else:
-        is_due_to_stall = events[concentrated].command.replace(",", " ").split()[0] in REPAIRS
+    else:  # A repair's slow requests are mostly the end of its fault's outage.
+        is_due_to_stall = repairs.is_repair(events[concentrated].command)
     if not (is_due_to_stall or found.event):
         return found
     longest = _longest_stall(evidence.rows[1:])

@@ -9,7 +9,9 @@ from __future__ import annotations
 import math
 import operator
 import re
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
+from itertools import chain
 from typing import NamedTuple
 
 from dkv.notation import TIMES_WITH_UNIT, UNIT_S, seconds_in
@@ -42,6 +44,8 @@ _ONLY_OF_EVENTS = [
 ]
 EVENT_TIMES = [name for name in _ONLY_OF_EVENTS if EVENT_COLUMNS[name].unit is Unit.MS]
 """The durations that are measured only for events, such as ``stall``."""
+_EVENT_NUMBER = r"[1-9]\d{0,3}"
+_EVENT_TIME = re.compile(rf"(events|{_EVENT_NUMBER})\.({'|'.join(EVENT_TIMES)})")
 
 
 class Term(NamedTuple):
@@ -59,6 +63,8 @@ class Term(NamedTuple):
     unit: str
     event: int | None = None
     """The number of the event to which this term applies, EACH_EVENT for all events, or None for the whole test."""
+    over_per_cent: float = 100
+    """The share of an event's repetitions in which the term must hold, as the 90 in ``1.stall.p90<1s``."""
 
     @property
     def per_cent(self) -> float:
@@ -117,11 +123,14 @@ def _term(text: str) -> Term:
         raise ValueError(f"--dkv-require: {text!r} is not a comparison; a requirement looks like '{EXAMPLE}'")
     name, measure, sign, limit, unit = match.groups()
     term = Term(text, None, measure, sign, float(limit), unit)
+    if (of_event := _EVENT_TIME.fullmatch(name or "")) and _PERCENTILE.fullmatch(measure):
+        name = of_event[1]
+        term = term._replace(measure=of_event[2], over_per_cent=float(measure[1:]))
     if unit not in _MICROS and not math.isnan(limit_s := seconds_in(limit + unit, needs_unit=True)):
         term = term._replace(limit=limit_s, unit="s")  # It has several units, as 1m30s.
     if name == "events" or (not name and measure in _ONLY_OF_EVENTS):
         term = term._replace(event=EACH_EVENT)
-    elif name and re.fullmatch(r"[1-9]\d{0,3}", name):
+    elif name and re.fullmatch(_EVENT_NUMBER, name):
         term = term._replace(event=int(name))
     elif name:
         term = term._replace(text=masked(name) + text[len(name) :], name=masked(re.sub(r'^"(.+)"$', r"\1", name)))
@@ -168,7 +177,7 @@ def _flaw(term: Term) -> str:
         )
     if term.measure in _ONLY_OF_EVENTS:
         return "is not measured for one name: of an event's results only the stall is, as in buy.stall<1s"
-    others = "mean, max, failures, rate, cpu and memory"
+    others = f"mean, max, failures, rate, cpu and memory, and for events {', '.join(_ONLY_OF_EVENTS)}"
     return f"names an unknown metric: there are percentiles such as p50 and p99.9, {others}"
 
 
@@ -233,6 +242,7 @@ def missed_so_far(terms: Iterable[Term], costs: Sequence[EventResult]) -> list[F
     found = (
         Finding(term, of_event(term, cost), f" in {name}", cost)
         for term in terms
+        if term.over_per_cent == 100  # Later repetitions can still lower a percentile.
         for name, cost in covered(term, costs)
     )
     return [finding for finding in found if finding.value is not None and not finding.held]
@@ -249,8 +259,19 @@ def covered(term: Term, costs: Sequence[EventResult]) -> list[tuple[str, EventRe
 
 def worst(findings: Sequence[Finding]) -> Finding:
     """Return the finding that is furthest from holding, of some that have the same term."""
-    sign = -1 if findings[0].term.measure == RATE else 1
-    return max(findings, key=lambda found: math.inf if found.value is None else sign * found.value)
+    return max(findings, key=_badness)
+
+
+def over_repetitions(findings: Sequence[Finding]) -> Finding:
+    """Return the finding that decides a term, of those for one event's repetitions."""
+    rank = math.ceil(len(findings) * findings[0].term.over_per_cent / 100)
+    return sorted(findings, key=_badness)[rank - 1] if rank < len(findings) else worst(findings)
+
+
+def _badness(finding: Finding) -> float:
+    if finding.value is None:
+        return math.inf
+    return -finding.value if finding.term.measure == RATE else finding.value
 
 
 def _of_events(term: Term, costs: Sequence[EventResult], if_silent: float | None) -> Finding:
@@ -269,7 +290,11 @@ def _of_events(term: Term, costs: Sequence[EventResult], if_silent: float | None
     rows = covered(term, costs)
     if term.event != EACH_EVENT and len(rows) == 1:
         return finding_in(rows[0][1])
-    each = [finding_in(cost, f" in {name}") for name, cost in rows if not cost.window.left_out]
+    by_event = defaultdict[int | str, list[Finding]](list)
+    for name, cost in rows:
+        if not cost.window.left_out:
+            by_event[cost.window.number or name].append(finding_in(cost, f" in {name}"))
+    each = [*chain(*by_event.values())] if term.over_per_cent == 100 else [*map(over_repetitions, by_event.values())]
     if term.name:  # A rare name need not come in each window.
         each = [found for found in each if found.value is not None] or each
     rest = costs[0].outside.get(REST) if each and term.event == EACH_EVENT else None
@@ -296,15 +321,14 @@ def of_event(term: Term, cost: EventResult) -> float | None:
     if term.name:
         stalls_ms = (ms for route, ms in cost.stalls_ms.items() if term.name in spellings(*route))
         return in_unit(max(stalls_ms, default=None), term)
-    later = cost.failed_later or 0
-    requests = cost.requests + later
+    requests = cost.requests or cost.failed_later
     if cost.is_unfinished and term.measure == FAILURES:  # Its requests are not counted yet, so it has no share.
-        return None if term.unit else cost.failed + later
+        return None if term.unit else cost.failed
     if not requests and term.measure not in EVENT_TIMES:
         return None
     column = EVENT_COLUMNS[term.measure]
-    if column is FAILED:  # Either event may have caused a failure that spans two, so the limits of both count it.
-        return (cost.failed + later) * (100 / requests if term.unit else 1)
+    if column is FAILED:
+        return cost.failed * (100 / requests if term.unit else 1)
     return in_unit(column.of(cost), term) if column.unit is Unit.MS else column.of(cost)
 
 

@@ -47,7 +47,7 @@ ANSWERING_SHARE_MIN = 0.2
 """A node that answered this share of the slow requests may be their cause."""
 
 _BOTH = frozenset({Limiter.DISK, Limiter.NETWORK})
-_WRITES = ("kv:set", "kv:delete", "kv:txn", "kv:rmw")
+_WRITES = ("kv:set", "kv:incr", "kv:delete", "kv:txn", "kv:rmw")
 _READS = ("kv:get", "kv:scan")
 _WAITS_OF_READS = {"linearizable": frozenset({Limiter.NETWORK}), "strong": _BOTH}
 """What a read waits for at each consistency level.

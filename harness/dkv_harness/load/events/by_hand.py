@@ -14,10 +14,9 @@ from dataclasses import dataclass, replace
 from functools import cache
 from itertools import accumulate, islice, pairwise
 
-from dkv_harness.cluster.acts import DOWN, UP, Act
+from dkv_harness.cluster.acts import UP, Act
 from dkv_harness.cluster.crashes import Crash
-from dkv_harness.cluster.operator import DISK_VERBS
-from dkv_harness.cluster.verbs.commands import DEFINITIONS
+from dkv_harness.cluster.verbs.repairs import ENDED_BY
 from dkv_harness.experiment.event_driver import LEAD_S
 from dkv_harness.experiment.event_list import Event
 from dkv_harness.load.counters.timeline import JOINS, LEADERLESS, LEADS, LEAVES, SILENT, STARTING, Elections, Span
@@ -36,12 +35,6 @@ UNSEEN_S = 2.0
 
 For an unresponsive node, a poll waits 1 s for the list of its faults and another 1 s for its status.
 """
-_ENDED_BY = {
-    **dict.fromkeys(DISK_VERBS.values(), ("heal",)),
-    **{each.verb: each.ended_by for each in DEFINITIONS if each.ended_by},
-    DOWN: (UP,),
-}
-"""The acts that end each fault of a node, besides that node's leaving and a restart of the whole cluster."""
 _POLLED: dict[str, tuple[str, str]] = {
     State.PAUSED: ("pause {}, by hand", "resume {}, by hand"),
     SILENT: (spontaneous.FALLS_SILENT, spontaneous.ANSWERS_AGAIN),
@@ -149,7 +142,7 @@ def _commands(seen: Seen, ends: Mapping[Act, float], window_s: float) -> Iterato
     for acts in commands.values():
         first = acts[0]
         done_s = acts[-1].done_s
-        at_s, lead_s = (done_s, 0.0) if Event(first.command).ends_a_fault else (first.began_s, LEAD_S)
+        at_s, lead_s = (done_s, 0.0) if Event(first.command).is_instant_repair else (first.began_s, LEAD_S)
         until_s = done_s if first.verb in ("kill", "stop") else ends[first]
         window = _window(f"{first.command}, by hand", at_s, lead_s, max(until_s, done_s + window_s))
         yield replace(window, done_s=done_s, nodes=tuple(dict.fromkeys(name for act in acts for name in act.nodes)))
@@ -166,7 +159,7 @@ def ends_s(acts: Sequence[Act]) -> dict[Act, float]:
     found = {}
     for place, act in enumerate(ordered):
         is_member = act.began_s < removed_s.get(act.nodes, math.inf)  # ``remove`` stops its node afterwards.
-        is_fault = is_member and act.verb in _ENDED_BY
+        is_fault = is_member and act.verb in ENDED_BY
         found[act] = _healed_s(act, islice(ordered, place, None)) if is_fault else act.done_s
     return found
 
@@ -175,7 +168,7 @@ def _healed_s(act: Act, later_acts: Iterable[Act]) -> float:
     left = set(act.nodes)
     for later in later_acts:
         has_left = later.verb in ("leave", "remove") and act.nodes
-        if later.done_s > act.done_s and (later.verb in (*_ENDED_BY[act.verb], UP) or has_left):
+        if later.done_s > act.done_s and (later.verb in (*ENDED_BY[act.verb], UP) or has_left):
             left -= set(later.nodes or act.nodes)
             if not left:
                 return later.done_s

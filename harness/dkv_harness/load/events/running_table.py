@@ -25,6 +25,7 @@ from dkv_harness.results.window_counts import LongestStalls
 
 MARGIN_S = 5.0
 """A finished row is computed from the requests that ended in its window or its stalls, or within this time of them."""
+_opened_s = attrgetter("from_s")
 
 
 @dataclass(slots=True)
@@ -53,7 +54,7 @@ class RunningTable:
         self._unserved: list[Request] = []
         """Of those, the first failure of each window and route that no success has followed yet."""
         self._late = Counter[Request]()
-        """Of those too, the failures that ended in a later window than they were due in."""
+        """Of those too, the failures that may belong to another row than the one in which they were due."""
         self._recently_late = Counter[Request]()
 
     def rows(self, windows: Sequence[EventWindow], now_s: float) -> list[EventResult]:
@@ -62,8 +63,8 @@ class RunningTable:
             return []
         unfinished = [window for window in windows if window.from_s and self._known_row(window) is None]
         if unfinished:
-            opened_s = sorted(window.from_s for window in windows[1:] if window.from_s)
-            self._follow(sorted(unfinished, key=attrgetter("from_s")), opened_s, now_s)
+            events = sorted((window for window in windows[1:] if window.from_s), key=_opened_s)
+            self._follow(sorted(unfinished, key=_opened_s), events, now_s)
         quiet = self._row(windows[0], None, now_s)
         rows = [quiet, *(self._row(window, quiet, now_s) for window in windows[1:])]
         others = self._all_failures()
@@ -103,17 +104,17 @@ class RunningTable:
             return self.finished_row(window, quiet, progress.stalled_until_s)
         return self._known_row(window) or _unfinished_row(window, progress)
 
-    def _follow(self, windows: Sequence[EventWindow], events_s: Sequence[float], now_s: float) -> None:
+    def _follow(self, windows: Sequence[EventWindow], events: Sequence[EventWindow], now_s: float) -> None:
         """Add the latest requests to the progress of these windows, which are in the order of time.
 
-        ``events_s`` has the times at which the windows of all events open.
+        ``events`` has the windows of all events that have begun, in the same order.
         """
         from_s = max(self._counted_s, windows[0].from_s)
         self._counted_s = max(from_s, now_s - TAIL_S)  # A worker's report comes a little late.
         read = self._ledger.requests_since(from_s - TAIL_S)
         latest = [each for each in read if each.is_open or each.ended_s >= from_s]
         failed = (each for each in latest if each.code)
-        late = [each for each in failed if bisect_right(events_s, each.began_s) < bisect_right(events_s, each.ended_s)]
+        late = [each for each in failed if _may_move(each, events)]
         self._late.update(each for each in late if each.ended_s < self._counted_s)
         self._recently_late = Counter(each for each in late if each.ended_s >= self._counted_s)
         ordered = sorted([*self._unserved, *latest])
@@ -141,6 +142,13 @@ class RunningTable:
         for (_, code), count in self._ledger.window.latencies.failures.items():
             by_code[code] += count
         return by_code
+
+
+def _may_move(failure: Request, events: Sequence[EventWindow]) -> bool:
+    before = bisect_right(events, failure.began_s, key=_opened_s)
+    if before and late_failures.is_during_repair(events[before - 1], failure.began_s):
+        return True
+    return before < bisect_right(events, failure.ended_s, key=_opened_s)
 
 
 def _with_late_failures(rows: list[EventResult], failures: Counter[Request], now_s: float) -> list[EventResult]:

@@ -37,6 +37,8 @@ AMBER = drawing.AMBER
 HEALTH_COLOURS = {Health.HEALTHY: GREEN, Health.DEGRADED: AMBER, None: drawing.GREY}
 """The colour of the headline for each health. Any other health is red."""
 STALLS_BY_KIND = event_result.BY_KEY["write_stall_ms"], event_result.BY_KEY["read_stall_ms"]
+MEDIANS_MAX = 12
+"""The most events in a report's headline, which must leave room on the first screen."""
 GUARDED_OPTIONS = (
     *("dkv_run_dir", "dkv_system", "locustfile", "config", "config_users", "html_file", "json_file", "csv_prefix"),
     *("logfile", "tls_cert", "tls_key", "build_path", "dkv_nodes"),
@@ -136,10 +138,21 @@ def worst_event(rows: Sequence[EventResult]) -> str:
     return f'<div class="dkv"><p class="worst">{events}<a href="#dkv-events">Table of events{in_all}</a></p></div>'
 
 
+def event_medians(rows: Sequence[EventResult]) -> str:
+    """Render the median stall and the failures of each repeated event. ``rows`` has one row for all repetitions."""
+    repeated = [(number, row) for number, row in enumerate(rows) if row.repetitions]
+    if not repeated:
+        return ""
+    events = "".join(_event_cost("", number, row) for number, row in repeated[:MEDIANS_MAX])
+    return f'<div class="dkv"><p class="worst">{events}<a href="#dkv-events">Table of events</a></p></div>'
+
+
 def _event_cost(label: str, place: int, row: EventResult) -> str:
     name = f"{label}{row.window.name_at(place)}".capitalize()
     title = escape(row.window.title)
     stall = "no requests" if row.stall_ms is None else f"stall {wording.duration(row.stall_ms)}"
+    if row.repetitions and row.stall_ms is not None:
+        stall = f"median {stall}"
     cost = f"{stall}, {counted(row.failed, 'failure')}{' so far' if row.is_unfinished else ''}"
     return f'<span><span title="{title}">{name}, {title}:</span> <b>{cost}</b></span> '
 

@@ -32,7 +32,15 @@ from dkv_harness.load.counters.window import Window
 from dkv_harness.load.options.flags import RAW, Plan
 from dkv_harness.load.pacing import limit
 from dkv_harness.load.pages import chart
-from dkv_harness.load.pages.page import document, picture, requests_section, section, verdict_banner, worst_event
+from dkv_harness.load.pages.page import (
+    document,
+    event_medians,
+    picture,
+    requests_section,
+    section,
+    verdict_banner,
+    worst_event,
+)
 from dkv_harness.load.verdict.differences import Subject
 from dkv_harness.load.verdict.verdict import FAILED, PASSED, Verdict
 from dkv_harness.report import fields, theme
@@ -448,7 +456,8 @@ def page(outcome: Outcome, images: dict[str, str], lacking: str = "") -> str:
     if outcome.logs:
         links = (f'<a href="{LOGS}/{quote(node)}.log">{escape(node)}</a>' for node in outcome.logs)
         head += f"<p>The end of each node&#39;s log: {', '.join(links)}</p>"
-    parts = [f'<header class="dkv">{head}</header>', verdict_banner(verdict), worst_event(verdict.costs)]
+    parts = [f'<header class="dkv">{head}</header>', verdict_banner(verdict)]
+    parts.append(event_medians(verdict.event_rows) or worst_event(verdict.costs))
     parts.append(requests_section(verdict.result))
     for stem, image in images.items():
         if stem == "timeline":

@@ -293,6 +293,7 @@ class CoordinatingRun(Run):
         self.ledger.keeps_seconds = self._keeper.may_keep or is_shown or has_event_terms
         self.ledger.keeps_requests = self.ledger.keeps_seconds and not plan.finds_limit
         self._warn(difference.text for difference in differences.at_start(self._observer.record))
+        self._warn(event_list.repetition_warnings(plan.events, plan.repeat))
         if self._keeper.may_keep:
             self._keeper.begin()
         if not self._has_our_users and has_event_terms:

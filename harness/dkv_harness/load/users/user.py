@@ -12,6 +12,7 @@ import time
 from contextlib import suppress
 from itertools import count
 from typing import Any
+from urllib.parse import quote
 
 import msgspec
 from gevent import getcurrent, sleep
@@ -27,12 +28,23 @@ from dkv.protocol import invitations
 from dkv_harness.load.clients import asyncio_loop, records
 from dkv_harness.load.clients.pool import Pool
 from dkv_harness.load.clients.redirects import forwarded
-from dkv_harness.load.clients.replies import NO_FILES, Response, document, failure, found_nothing
+from dkv_harness.load.clients.replies import (
+    NO_FILES,
+    Answer,
+    Response,
+    document,
+    failure,
+    found_nothing,
+    message_of,
+    rejection_in,
+    value_in,
+)
 from dkv_harness.load.counters.calls import CALLS
 from dkv_harness.load.options import flags
 from dkv_harness.load.pacing.pacer import Pacer
 from dkv_harness.load.patches.http_clients import PacedEvent
 from dkv_harness.load.run import SEED, run_of
+from dkv_harness.results.request_log import Route
 from dkv_harness.runtime.shared_clock import CLOCK
 from dkv_harness.workloads import ycsb
 
@@ -86,6 +98,7 @@ class KvUser(FastHttpUser):
         access = run.access
         self._headers = {"Content-Type": "application/json", **credentials(access.token)}
         self._connections: Pool | None = None
+        self._last_answer: Answer | Response = Answer()
         self._intended_s: float | None = None
         self._rmw_began_s: float | None = None
         """When the current read-modify-write began; None outside of one."""
@@ -181,29 +194,56 @@ class KvUser(FastHttpUser):
             else:
                 pool.open_ahead(node, 1 if nodes.leader in (node, None) else 1 / len(nodes))
 
-    @tag("get", "read")
-    def get(self, key: str | None = None) -> None:
-        """Read ``key``, or a randomly chosen key. Any node may serve it, unless the consistency level needs
-        the leader.
-        """
-        self._get(self._key() if key is None else key)
+    @tag("get", "read")  # type: ignore[type-var]  # Locust ignores what a task returns.
+    def get(self, key: str | None = None, *, name: str = "") -> str | bytes | None:
+        """Read ``key`` and return its value, or None if it is missing or the request fails.
 
-    @tag("set", "write")
-    def set(self, key: str | None = None, value: str | None = None) -> None:
-        """Write ``key``, or a randomly chosen key. Without a ``value``, write a value of the size
-        ``--dkv-value-size``.
+        Without ``key``, read a randomly chosen key and return None. ``name`` replaces ``kv:get`` in the tables.
         """
-        self._set(self._key() if key is None else key, value)
+        self._get(self._key() if key is None else key, name)
+        return None if key is None else self._last_value("get")
+
+    @tag("set", "write")  # type: ignore[type-var]
+    def set(
+        self,
+        key: str | None = None,
+        value: str | None = None,
+        *,
+        ttl: float | None = None,
+        cas: int | None = None,
+        name: str = "",
+    ) -> int | None:
+        """Write ``key`` and return its new revision, or None if ``cas`` does not match or the request fails.
+
+        Without ``key``, write a randomly chosen key and return None. Without ``value``, write ``--dkv-value-size``.
+        """
+        command = self._set_command(self._key() if key is None else key, value)
+        if ttl is not None or cas is not None:
+            command |= self._only_for_dkv(ttl=ttl, cas=cas)
+        self._do(command, at_leader=True, row=name)
+        return None if key is None else self._last_value("set")
+
+    def incr(self, key: str, by: int = 1, *, ttl: float | None = None, name: str = "") -> int | None:
+        """Add to the counter ``key`` and return the sum, or None if the request fails. A new key gets the ``ttl``."""
+        self._do({"cmd": "incr", "key": key, **self._only_for_dkv(by=by, ttl=ttl)}, at_leader=True, row=name)
+        total: int | None = self._last_value("incr")
+        return total
 
     @tag("delete", "write")
-    def delete(self, key: str | None = None) -> None:
+    def delete(self, key: str | None = None, *, cas: int | None = None, name: str = "") -> None:
         """Delete ``key``, or a randomly chosen key."""
-        self._do({"cmd": "delete", "key": self._key() if key is None else key}, at_leader=True)
+        command = {"cmd": "delete", "key": self._key() if key is None else key}
+        if cas is not None:
+            command |= self._only_for_dkv(cas=cas)
+        self._do(command, at_leader=True, row=name)
 
     @tag("scan", "read")
-    def scan(self) -> None:
-        """Read one page of keys. Any node may serve it, unless the consistency level requires the leader."""
-        self._scan(self._key(), PAGE)
+    def scan(self, prefix: str | None = None, *, name: str = "") -> None:
+        """Read the first page of the keys under ``prefix``, or a page that begins after a randomly chosen key."""
+        if prefix is None:
+            self._scan(self._key(), PAGE, row=name)
+        else:
+            self._scan("", PAGE, prefix, name)
 
     @tag("txn", "write")
     def txn(self) -> None:
@@ -256,21 +296,35 @@ class KvUser(FastHttpUser):
     def _key(self) -> str:
         return records.key(self.run_of.zipf.draw(self.rng))
 
-    def _get(self, key: str) -> bool:
+    def _only_for_dkv(self, **fields: float | None) -> dict[str, Any]:
+        """Return the fields that are not None. Raises ValueError for another system, whose adapter would drop them."""
+        if self.run_of.foreign:
+            raise ValueError("incr, ttl and cas work only with dkv: another system has a plain get, set and delete")
+        return {name: value for name, value in fields.items() if value is not None}
+
+    def _last_value(self, operation: str) -> Any:
+        """Return the result of this user's last operation. A raw reply is decoded only now, which takes time."""
+        last = self._last_answer
+        return last.value if isinstance(last, Answer) else value_in(last, operation)
+
+    def _get(self, key: str, row: str = "") -> bool:
         level = self.run_of.options.dkv_level
-        return self._do({"cmd": "get", "key": key, "level": level}, at_leader=level in ("weak", "strong"))
+        return self._do({"cmd": "get", "key": key, "level": level}, at_leader=level in ("weak", "strong"), row=row)
 
-    def _set(self, key: str, value: str | None = None) -> bool:
-        return self._do(
-            {"cmd": "set", "key": key, "val": self.run_of.value if value is None else value}, at_leader=True
-        )
+    def _set(self, key: str) -> bool:
+        return self._do(self._set_command(key), at_leader=True)
 
-    def _scan(self, after: str, keys: int) -> bool:
+    def _set_command(self, key: str, value: str | None = None) -> dict[str, Any]:
+        return {"cmd": "set", "key": key, "val": self.run_of.value if value is None else value}
+
+    def _scan(self, after: str, keys: int, prefix: str = records.PREFIX, row: str = "") -> bool:
         level = self.run_of.options.dkv_level
         if self.run_of.python_client:
-            return self._do_by_client({"cmd": "scan", "after": after, "limit": keys, "level": level})
-        path = f"/v1/kv?prefix={records.PREFIX}&after={after}&limit={keys}&level={level}"
-        return self._send_raw("scan", "GET", path, None, at_leader=level in ("weak", "strong"), mutates=False)
+            command = {"cmd": "scan", "prefix": prefix, "after": after, "limit": keys, "level": level}
+            return self._do_by_client(command, row)
+        quoted = prefix if prefix is records.PREFIX else quote(prefix)
+        path = f"/v1/kv?prefix={quoted}&after={after}&limit={keys}&level={level}"
+        return self._send_raw("scan", "GET", path, None, at_leader=level in ("weak", "strong"), mutates=False, row=row)
 
     def _begin(self) -> float:
         """Return the start time of the next operation, on the ``perf_counter`` clock.
@@ -282,34 +336,43 @@ class KvUser(FastHttpUser):
         intended_s, self._intended_s = self._intended_s, None
         return self._wait_until_due() if intended_s is None else intended_s
 
-    def _do(self, command: dict[str, Any], *, at_leader: bool) -> bool:
+    def _do(self, command: dict[str, Any], *, at_leader: bool, row: str = "") -> bool:
+        """Run an operation, and return whether it succeeded. ``row`` is the user's name for it, if any."""
         if self.run_of.foreign or self.run_of.python_client:
-            return self._do_by_client(command)
+            return self._do_by_client(command, row)
         name = command["cmd"]
         return self._send_raw(
-            name, "POST", "/", command, at_leader=at_leader, mutates=name != "get", key=command["key"]
+            name, "POST", "/", command, at_leader=at_leader, mutates=name != "get", key=command["key"], row=row
         )
 
-    def _do_by_client(self, command: dict[str, Any]) -> bool:
+    def _do_by_client(self, command: dict[str, Any], row: str = "") -> bool:
         """Run an operation through a client that picks nodes and retries by itself: dkv's, or another system's."""
         run = self.run_of
         began_s = self._begin()
+        answer = self._last_answer = Answer()
 
         def on_empty() -> None:
-            run.ledger.window.empty[command["cmd"]] += 1
+            if not row:
+                run.ledger.window.empty[command["cmd"]] += 1
 
-        answered_by = [""]
-        self._open_call("KV", command["cmd"], began_s)
+        def on_read(value: Any) -> None:
+            answer.value = value
+            if value is None:
+                on_empty()
+
+        route = self._open_call("KV", command["cmd"], row, began_s)
         try:
             if run.foreign:
-                code = run.foreign.do(self._store, command, on_empty)
+                code = run.foreign.do(self._store, command, on_read)
             else:
                 assert run.python_client is not None, "the run has neither an adapter nor a Python client"
-                code = run.python_client.do(command, on_empty, answered_by)
+                code = run.python_client.do(command, on_empty, answer)
         except BaseException as error:
             CALLS.close(error)
             raise
-        self._fire_request("KV", command["cmd"], began_s, code, answered_by[-1])
+        if code is not None:
+            self._note_rejection(route, code, answer.rejection)
+        self._fire_request(route, command["cmd"], began_s, code, answer.node)
         return code is None
 
     def _send_raw(
@@ -322,10 +385,11 @@ class KvUser(FastHttpUser):
         at_leader: bool,
         mutates: bool,
         key: str | None = None,
+        row: str = "",
     ) -> bool:
         """Send a raw HTTP request, follow redirects, and return whether it succeeded.
 
-        Locust counts it as ``kv:<name>``. ``key`` is used to choose the node, according to the key's hash slot.
+        Locust counts it as ``row``, or else as ``kv:<name>``. The hash slot of ``key`` is used to choose the node.
         """
         run = self.run_of
         if run.foreign:
@@ -344,21 +408,24 @@ class KvUser(FastHttpUser):
             any_speed=True,
             may_be_invited=may_be_invited,
         )
-        self._open_call(method, name, began_s)
+        route = self._open_call(method, name, row, began_s)
         try:
             node, response = self._send_and_follow(node, method, path, body, mutates, key)
         except BaseException as error:
             CALLS.close(error)
             raise
         code = failure(response.status_code, response.content, response.error, mutates=mutates)
-        if code is None and not mutates and found_nothing(response):
+        self._last_answer = response
+        if code is not None:
+            self._note_rejection(route, code, rejection_in(response))
+        elif not (mutates or row) and found_nothing(response):
             run.ledger.window.empty[name] += 1
         # An invitation holds for its whole time. If one reply without it ended it, each burst after a pause would go
         # to the followers, where it costs more, and so prolong itself.
         if may_be_invited and response.invites:
             nodes.hear_invitation(node, _INVITED, time.monotonic())
         self._learn(node, response.status_code, code, at_leader, nodes.slot(key) if slot is None else slot)
-        self._fire_request(method, name, began_s, code, node, response, f"{run.access.scheme}://{node}{path}")
+        self._fire_request(route, name, began_s, code, node, response, f"{run.access.scheme}://{node}{path}")
         return code is None
 
     def _send_and_follow(
@@ -448,13 +515,23 @@ class KvUser(FastHttpUser):
             nodes.forget_leader(node, slot)
             self.run_of.health.failed(node, status, code)
 
-    def _open_call(self, kind: str, name: str, began_s: float) -> None:
-        """Note a request as open, until it is reported."""
-        CALLS.open[getcurrent()] = began_s, kind, f"kv:{name}" if self._rmw_began_s is None else "kv:rmw"
+    def _open_call(self, method: str, name: str, row: str, began_s: float) -> Route:
+        """Note a request as open until it is reported, and return the name and the method under which it counts."""
+        if row:  # Only its method tells whether such a request is a read.
+            method = "GET" if name in ("get", "scan") else "POST"
+        else:
+            row = f"kv:{name}" if self._rmw_began_s is None else "kv:rmw"
+        CALLS.open[getcurrent()] = began_s, method, row
+        return row, method
+
+    def _note_rejection(self, route: Route, code: str, message: str) -> None:
+        """Keep the first message for each row and code. Locust gets only the code, by which it groups the failures."""
+        if message:
+            self.run_of.ledger.note_message(route[1], route[0], code, lambda: message_of(message, code))
 
     def _fire_request(
         self,
-        kind: str,
+        route: Route,
         name: str,
         began_s: float,
         code: str | None,
@@ -463,15 +540,13 @@ class KvUser(FastHttpUser):
         url: str = "",
     ) -> None:
         """Fire Locust's ``request`` event, with the same fields as Locust's own clients give it."""
-        if self._rmw_began_s is not None:
-            if name == "get" and code is None:
-                return
-            name = "rmw"
+        if self._rmw_began_s is not None and name == "get" and code is None:
+            return
         took_s = time.perf_counter() - began_s
         CALLS.answered_by[getcurrent()] = node
         self.environment.events.request.fire(
-            request_type=kind,
-            name=f"kv:{name}",
+            request_type=route[1],
+            name=route[0],
             response_time=took_s * 1e3,
             response_length=len(response.content) if response else 0,
             exception=None if code is None else CatchResponseError(code),

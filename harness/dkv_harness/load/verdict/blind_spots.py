@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dkv.notation import counted
 from dkv_harness.load.counters.ledger import Ledger, Wait
 from dkv_harness.results.event_result import EventWindow
+from dkv_harness.results.event_table import once_per_event
 from dkv_harness.results.fleet_rows import EXPIRY, TAKEOVER
 from dkv_harness.results.record import Affects, Caveat
 from dkv_harness.runtime.node_names import listed
@@ -82,15 +83,15 @@ def of_watchers(windows: Sequence[EventWindow], watchers: Mapping[str, Mapping[i
 
     ``watchers`` maps each node to its number of open watches in each second.
     """
+    unwatched = []
     for place, window in enumerate(windows):
         if not window.command.startswith(_HIDDEN_FAULTS) or not window.nodes or window.error:
             continue
         if all(_count_before(window.at_s, watchers.get(node, {})) == 0 for node in window.nodes):
-            yield Caveat(
-                f"{window.name_at(place)}, {window.command}, shows nothing about watches: {listed(window.nodes)} "
-                "had no watcher. Watchers do not return to a node after its restart, so put this event first",
-                (Affects.EVENTS,),
-            )
+            unwatched.append((place, window, f"{window.command}, shows nothing about watches: {listed(window.nodes)}"))
+    advice = "Watchers do not return to a node after its restart, so put this event first"
+    for name, text in once_per_event(unwatched):
+        yield Caveat(f"{name}, {text} had no watcher. {advice}", (Affects.EVENTS,))
 
 
 def _count_before(at_s: float, counts: Mapping[int, float]) -> float | None:

@@ -25,7 +25,7 @@ Histograms = Mapping[Route, Counter[int]]
 def results(terms: Sequence[Term], costs: Sequence[EventResult], requests: Iterable[Alike]) -> list[EventResult]:
     """Return the rows of the table of events with their terms, and with each route under its title in all rows.
 
-    A repeated event has one row, with the worst result of each term.
+    A repeated event has one row, with the result that decides each term.
     """
     needs_requests = any(term.limit_ms and not _is_in_row(term) for term in terms)
     histograms = _histograms(costs, requests if needs_requests else ())
@@ -43,8 +43,8 @@ def _result(cost: EventResult, findings: Iterable[Finding], stalls_ms: Mapping[s
     for finding in findings:
         if finding.value is not None:
             by_term[finding.term].append(finding)
-    worst = map(requirement.worst, by_term.values())
-    terms = {each.term.text: TermResult(each.held, each.value or 0) for each in worst}
+    deciding = map(requirement.over_repetitions, by_term.values())
+    terms = {each.term.text: TermResult(each.held, each.value or 0) for each in deciding}
     return replace(cost, terms=terms, stalls_ms={(title, ""): ms for title, ms in stalls_ms.items()})
 
 

@@ -1,0 +1,47 @@
+"""A ``KvUser`` of one's own sends what a service sends, through each client."""
+
+import json
+
+import pytest
+
+from tests.system.load_tests.test_locust_users import locust
+from tests.system.processes import PATIENCE_S, Start
+
+pytestmark = pytest.mark.slow
+
+SERVICE = """
+import json, pathlib
+from locust import task
+from dkv.client import Client
+from dkv_harness.load.dkv_users import KvUser
+
+class Service(KvUser):
+    @task
+    def once(self):
+        revision = self.set("a b/1", "x", ttl=600, cas=0, name="log in")
+        seen = [self.set("a b/1", "y", cas=0), self.set("a b/1", "z", cas=revision, ttl=600) > revision]
+        self.delete("a b/1", cas=revision)
+        seen += [self.get("a b/1", name="session"), self.get("missing"), self.incr("n", 2), self.incr("n", ttl=9)]
+        seen += [self.incr("a b/1"), self.incr("a b/1")]
+        self.scan("a b/")
+        with Client(self.host) as client:
+            seen.append(client.get_row("a b/1", meta=True).ttl > 0)
+        pathlib.Path(__file__).with_name("seen.json").write_text(json.dumps(seen))
+        self.environment.runner.quit()
+"""
+
+
+@pytest.mark.parametrize("client", ["raw", "sync", "async"])
+def test_a_user_sends_ttls_conditions_counters_and_names_and_gets_their_results(start: Start, tmp_path, client):
+    address = start("n1").ready["rest"]
+    (tmp_path / "service.py").write_text(SERVICE)
+    flags = ["--headless", "-u", "1", "--dkv-client", client, "--dkv-timeout", str(PATIENCE_S), "--host", address]
+    with locust("-f", str(tmp_path / "service.py"), *flags, "--dkv-out", str(tmp_path / "kept")) as run:
+        out, _ = run.communicate(timeout=2 * PATIENCE_S)
+    assert json.loads((tmp_path / "seen.json").read_text()) == [None, True, "z", None, 2, 3, None, None, True], out
+    result = json.loads((tmp_path / "kept/result.json").read_text())
+    assert {"log in", "session", "kv:incr", "kv:scan"} <= set(result["names"])
+    assert (result["reads"]["succeeded"], result["all"]["failed"]) == (3, 2)
+    assert "scans" not in out, "the scan has found its key"
+    (message,) = result["failure_messages"]
+    assert out.count(message["message"]) == 1
