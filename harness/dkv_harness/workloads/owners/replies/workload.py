@@ -61,7 +61,8 @@ class Replies(Scripted):
         self._numbers = itertools.count(1)
         self._starting = asyncio.Lock()
         self._promises = Counter[str]()
-        self._inconclusive = Counter[str]()
+        self._reasons = Counter[str]()
+        """Why trials were inconclusive."""
         self._trials = dict.fromkeys(("planned", "tried", "conclusive"), 0)
         self._uncounted: list[Trial] = []
         """The clean trials that have not passed. Their programs have no other trials."""
@@ -71,14 +72,12 @@ class Replies(Scripted):
         return dict(self._promises)
 
     def exercised(self) -> Exercised:
-        return Exercised(promises=self.promises, inconclusive=self._inconclusive, trials=self._trials)
+        return Exercised(promises=self.promises, inconclusive=self._reasons, trials=self._trials)
 
     def check(self) -> Check:
         if self._violation is not None:
             return self._violation
-        sentence = "{tried} of {planned} trials were tried".format_map(self._trials)
-        if self._inconclusive:
-            sentence += f" (inconclusive: {', '.join(f'{why} {count}' for why, count in self._inconclusive.items())})"
+        sentence = "{tried} of {planned} trials were tried".format_map(self._trials) + self._inconclusive()
         if self._uncounted:
             sentence += f", and the replies of these were not counted: {', '.join(t.name for t in self._uncounted)}"
         if self._trials["conclusive"]:
@@ -155,7 +154,7 @@ class Replies(Scripted):
         await bench.run()
         findings = bench.findings
         self._promises.update({f"{promise} ({trial.client})": count for promise, count in findings.counts.items()})
-        self._inconclusive.update(findings.inconclusive)
+        self._reasons.update(findings.inconclusive)
         if findings.broken is not None and self._violation is None:
             self._report_trial(bench, findings.broken)
         return bench
