@@ -100,7 +100,7 @@ def test_a_trial_finds_its_mutant(name, system):
     assert check.detail.get("promise") == promise, check.sentence
     assert check.sentence.startswith(f"{trial.partition('/')[0]}, ")
     assert any("reply 1" in line for line in check.last_operations)
-    assert check.last_operations[-1].endswith(f"dkv-harness chaos --replay runs/1 --trial {trial}")
+    assert check.last_operations[-1].endswith(f"dkv-harness chaos --replay runs/1 --reruns 10 --trial {trial}")
 
 
 @pytest.mark.slow

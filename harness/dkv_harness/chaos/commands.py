@@ -124,6 +124,7 @@ def chaos(*, as_json: bool, began_s: float, **options: Any) -> int:
             pair = _load_earlier_plan(options["replay"], setting)
             if options["trial"] is not None:
                 pair = _for_trial(pair, options["trial"])
+                setting = replace(setting, backups=0)
         else:
             pair = _drawn(options, setting)
             seeds.warn_of(_scope(options, setting).unavailable)

@@ -8,7 +8,7 @@ from contextlib import contextmanager, nullcontext
 import pytest
 from dkv_harness.workloads.owners.scripts.either_client import EitherClient
 
-from dkv.client import Client, DkvError, LockLost
+from dkv.client import Client, DkvError, LockLost, Retry
 
 
 @pytest.mark.asyncio
@@ -56,3 +56,26 @@ async def test_a_script_that_is_cancelled_while_it_leaves_a_lost_lock_logs_no_er
     gc.collect()
     assert "Future exception was never retrieved" not in logged
     await client.close()
+
+
+@pytest.mark.asyncio
+@pytest.mark.timeout(60)
+async def test_cancelling_a_script_ends_its_blocking_wait_for_a_lock():
+    is_asked = asyncio.Event()
+
+    def hang_up(reader, writer):
+        is_asked.set()
+        writer.close()
+
+    async def hold():
+        async with client.entered(client.api.lock("l")):
+            pytest.fail("no node has granted it")
+
+    async with await asyncio.start_server(hang_up, "127.0.0.1", 0) as server:
+        client = EitherClient(Client(f"127.0.0.1:{server.sockets[0].getsockname()[1]}", retry=Retry(max_attempts=1)))
+        script = asyncio.create_task(hold())
+        await is_asked.wait()
+        script.cancel()
+        await asyncio.wait([script])
+        assert script.cancelled()
+        await client.close()

@@ -129,8 +129,11 @@ def test_the_machine_is_steady_only_between_fast_beats(beats_s, now_s, since_s, 
 
 
 def test_the_first_violation_is_kept_although_its_exception_is_lost():
-    findings = Findings()
+    notes = []
+    findings = Findings(notes.copy)
     for sentence in ("first", "second"):
+        notes.append(sentence)
         with pytest.raises(Broken):
             findings.expect(Promise.FENCING, False, sentence)
     assert str(findings.broken).endswith("first")
+    assert findings.broken.evidence == ["first"]

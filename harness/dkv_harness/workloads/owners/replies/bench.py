@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any
@@ -17,7 +17,7 @@ from dkv_harness.cluster.applications.links import Links
 from dkv_harness.cluster.applications.translation import ReplyPart
 from dkv_harness.cluster.definitions.application_faults import CUT, LOSE_REPLIES
 from dkv_harness.runtime.terminal import shortened
-from dkv_harness.workloads.owners.model.notes import SHOWN_CHARS_MAX
+from dkv_harness.workloads.owners.model.notes import SHOWN_CHARS_MAX, Note
 from dkv_harness.workloads.owners.model.promises import AnyPromise, Broken, Promise, ServicePromise, Tally
 from dkv_harness.workloads.owners.replies.pulse import Pulse
 from dkv_harness.workloads.owners.replies.trials import CLIENTS, Fate, Trial
@@ -44,15 +44,26 @@ _BACKGROUND = (b"/nodes", b"/leader", b"/status", b"/readyz", b"/v1/shards", b"/
 
 
 class Findings(Tally):
-    """A tally that keeps its first violation, because a block's ``__exit__`` may replace the exception."""
+    """A tally that keeps its first violation, because a block's ``__exit__`` may replace the exception.
 
-    broken: Broken | None = None
+    ``notes`` returns what has happened so far, which becomes the violation's evidence.
+    """
+
+    def __init__(self, notes: Callable[[], Sequence[Note]]) -> None:
+        super().__init__()
+        self._notes = notes
+        self.broken: Broken | None = None
+
+    def keep(self, broken: Broken) -> None:
+        if self.broken is None:
+            broken.evidence = self._notes()
+            self.broken = broken
 
     def expect(self, promise: AnyPromise, holds: object, template: str, *values: object) -> None:
         try:
             super().expect(promise, holds, template, *values)
         except Broken as broken:
-            self.broken = self.broken or broken
+            self.keep(broken)
             raise
 
 
@@ -68,7 +79,7 @@ class Bench(Script):
     def __init__(
         self, trial: Trial, session: Session, cast: Cast, pulse: Pulse, has_had_faults: Callable[[], bool]
     ) -> None:
-        self.findings = Findings()
+        self.findings = Findings(lambda: self.session.notes)
         super().__init__(replace(session, shared=replace(session.shared, tally=self.findings)), cast)
         self._unshown = Session(self.shared, self.prefix, self.rng)
         self.trial = trial
@@ -89,7 +100,7 @@ class Bench(Script):
             with self.trying():
                 await self._run_program()
         except* Broken as group:
-            self.findings.broken = self.findings.broken or _first(group)
+            self.findings.keep(_first(group))
         if not self.findings.inconclusive and self.replies < self.trial.reply:
             self.findings.inconclusive[NEVER_CAME] += 1
 

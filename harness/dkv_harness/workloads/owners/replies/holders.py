@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from contextlib import AsyncExitStack
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -49,19 +50,19 @@ class Contest:
         self._is_election = is_election
         self._name = bench.prefix + ("election" if is_election else "lock")
         self._blocks: list[Block] = []
-        self._has_holder = asyncio.Event()
 
-    async def as_first_holder(self) -> None:
+    async def contend(self) -> None:
+        """The client asks for the lock, and the rival does so as soon as the client has been answered."""
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._hold_as_rival(after=self._bench.first_reply))
+            group.create_task(self._hold_as_successor())
             await self._hold_until_repaired()
 
-    async def as_waiter(self) -> None:
-        async with asyncio.TaskGroup() as group:
-            group.create_task(self._hold_as_rival())
-            await self._has_holder.wait()
-            group.create_task(self._hold_as_rival(after=self._bench.first_reply))
-            await self._hold_until_repaired()
+    async def contend_behind_rival(self) -> None:
+        """The rival holds the lock until the client waits for it, however slow the machine is."""
+        async with asyncio.TaskGroup() as group, self._rival_block():
+            group.create_task(self.contend())
+            while not (await self._bench.rival.lock_state(self._name)).waiting:  # noqa: ASYNC110 - trials time out
+                await asyncio.sleep(REPLY_S)
 
     async def _hold_until_repaired(self) -> None:
         """Hold the lock. If its release meets the fault, hold it again, since a late release must not end that hold."""
@@ -102,13 +103,18 @@ class Contest:
                 is_free = holder is None or holder.token != block.token
                 bench.expect_that(ServicePromise.LOCK_FREED, is_free, f"{self._name!r} is still held after its block")
 
-    async def _hold_as_rival(self, after: asyncio.Event | None = None) -> None:
-        """Hold the lock briefly. If the fault has begun by then, hold it until the client's retries have arrived."""
+    async def _hold_as_successor(self) -> None:
+        await self._bench.first_reply.wait()
+        async with self._rival_block():
+            pass
+
+    @asynccontextmanager
+    async def _rival_block(self) -> AsyncIterator[None]:
+        """Hold the lock for the block and a bit longer. During the fault, hold it until the client's retries arrive."""
         bench = self._bench
-        if after is not None:
-            await after.wait()
         async with bench.rival.lock(self._name, label=RIVAL, ttl=RIVAL_TTL_S, timeout=WAIT_S) as held:
             block = self._begin(RIVAL, held)
+            yield
             await asyncio.sleep(RIVAL_HOLDS_S)
             await bench.outlast()
             await self._check_holder(block)
@@ -130,7 +136,6 @@ class Contest:
                 sentence = f"two clients hold {self._name!r}, with the tokens {earlier.token} and {block.token}"
                 bench.expect_that(ServicePromise.ONE_HOLDER, not earlier.held.is_held, sentence)
         self._blocks.append(block)
-        self._has_holder.set()
         return block
 
     async def _check_holder(self, block: Block) -> None:
@@ -156,11 +161,11 @@ class Contest:
 
 
 async def first_holder(bench: Bench, *, is_election: bool) -> None:
-    await Contest(bench, is_election=is_election).as_first_holder()
+    await Contest(bench, is_election=is_election).contend()
 
 
 async def waiter(bench: Bench, *, is_election: bool) -> None:
-    await Contest(bench, is_election=is_election).as_waiter()
+    await Contest(bench, is_election=is_election).contend_behind_rival()
 
 
 async def ephemeral_key(bench: Bench) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import shlex
 from collections import Counter
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -14,6 +13,7 @@ from msgspec.structs import replace
 from dkv_harness.faults.plan.plan import TRIAL, Plan
 from dkv_harness.faults.plan.workloads import REPLIES
 from dkv_harness.history.records import Check, Validity
+from dkv_harness.report.summary import replay_command
 from dkv_harness.runtime import linux
 from dkv_harness.systems.supervised.dkv import DkvSystem
 from dkv_harness.workloads.owners.model.notes import shown
@@ -30,8 +30,9 @@ from dkv_harness.workloads.side_client import Exercised, RunContext
 PREFIX = "replies/"
 AT_ONCE_MAX = 112
 """The most trials at a time. A trial sleeps for nearly all of its few seconds."""
-FILES_PER_TRIAL = 30
-"""Open files for a trial's ports and connections, and its share of those that the rest of the run needs."""
+FILES_PER_TRIAL = 50
+FILES_PER_LINK = 12
+"""The open files that a trial is allowed, plus those for each node. A connection through a link takes three."""
 START_EVERY_S = 0.03
 """The least time between two starts of trials. A burst would make all of them slow."""
 CLEAN_TRIES = 3
@@ -100,7 +101,8 @@ class Replies(Scripted):
             await self._session("end").send(request("DELETE", "/v1/kv", prefix=PREFIX))
 
     async def _try_all(self) -> None:
-        at_once = max(1, min(AT_ONCE_MAX, linux.allow_most_files() // FILES_PER_TRIAL))
+        files_per_trial = FILES_PER_TRIAL + FILES_PER_LINK * self._plan.nodes
+        at_once = max(1, min(AT_ONCE_MAX, linux.allow_most_files() // files_per_trial))
         async with cast_for(self._system) as cast, asyncio.TaskGroup() as group:
             beating = group.create_task(self._pulse.keep_beating())
             trials = await self._list_trials(cast, at_once)
@@ -160,9 +162,8 @@ class Replies(Scripted):
         return bench
 
     def _report_trial(self, bench: Bench, broken: Broken) -> None:
-        broken.evidence = bench.session.notes
         key = bench.session.key_in(str(broken))
-        command = shlex.join(["dkv-harness", "chaos", "--replay", str(self._folder), "--trial", bench.trial.name])
+        command = f"{replay_command(str(self._folder), is_violation=True)} --trial {bench.trial.name}"
         lines = shown(broken.evidence, broken.evidence, key, bench.prefix)
         self._report(broken, key, [*lines, f"  repeat only this trial: {command}"])
         assert self._violation is not None, "the violation was not recorded"

@@ -91,7 +91,7 @@ class EitherClient:
             return
         stack = ExitStack()
         try:
-            yield await self._in_thread(partial(stack.enter_context, block))
+            yield await self._cancellably(self._thread, partial(stack.enter_context, block))
         except BaseException:
             with suppress(LockLost):  # It must not replace the violation or cancellation that has ended the block.
                 await self._leave(stack)
@@ -122,12 +122,20 @@ class EitherClient:
         sent_s = session.shared.clock()
         asked = f"{call.func.__qualname__}{call.args} {call.keywords or ''}"
         try:
-            result = await (asyncio.wrap_future(threads.submit(call)) if self._blocks else call())
+            result = await (self._cancellably(threads, call) if self._blocks else call())
         except DkvError as error:
             session.note(sent_s, asked, f"raises {type(error).__name__}")
             raise
         session.note(sent_s, asked, repr(result))
         return result
+
+    async def _cancellably(self, threads: ThreadPoolExecutor, call: Callable[[], Any]) -> Any:
+        """Make a blocking call. Cancelling closes the client, which ends its waits and leaves it usable."""
+        try:
+            return await asyncio.wrap_future(threads.submit(call))
+        except asyncio.CancelledError:
+            self._callers.submit(self.api.close)
+            raise
 
     def _leave(self, stack: ExitStack) -> asyncio.Future[Any]:
         """Leave a blocking block, even if the script is cancelled meanwhile. Nobody awaits its error then."""
