@@ -15,14 +15,18 @@ from dkv_harness.experiment import copies
 from dkv_harness.faults.plan.plan import Plan, PlannedOperation
 from dkv_harness.faults.world import World
 from dkv_harness.history.events import Event
-from dkv_harness.history.records import Assumption, Check, Validity
+from dkv_harness.history.records import Assumption, Check, Validity, declare_check
 from dkv_harness.interfaces import Backups, NotApplied, Unrestorable
 from dkv_harness.workloads.operations import Known, perform
 from dkv_harness.workloads.owners.workload import Owners
 from dkv_harness.workloads.recorder import Recorder
 from dkv_harness.workloads.side_client import RunContext, SideClient
 
-NAME = FOLDER = "backups"
+NAME = FOLDER = declare_check(
+    "backups",
+    "each backup can be restored, is a consistent snapshot, and includes every write that was acknowledged before "
+    "it began",
+)
 EVERY_S = 20.0
 USUAL_MAX = 10
 """The maximum number of backups that a run takes by default. Up to this limit it takes one per ``EVERY_S``.

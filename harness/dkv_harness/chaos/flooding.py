@@ -8,10 +8,10 @@ from contextlib import asynccontextmanager
 from dataclasses import asdict, dataclass
 
 from dkv_harness.cluster.cluster import Cluster
-from dkv_harness.history.records import Check, Validity
+from dkv_harness.history.records import Check, Validity, declare_check
 from dkv_harness.workloads.side_client import RunContext, SideClient
 
-NAME = "the flood was served"
+NAME = declare_check("the flood was served", "some of the flood's requests succeeded")
 
 
 @dataclass(frozen=True)

@@ -25,14 +25,14 @@ from dkv_harness.faults.fault import Fault
 from dkv_harness.faults.kinds.membership import retry_refused
 from dkv_harness.faults.kinds.process import KillAll
 from dkv_harness.faults.plan.plan import IDLE_FAULTS
-from dkv_harness.history.records import Check, Phase, Validity
+from dkv_harness.history.records import Check, Phase, Validity, declare_check
 from dkv_harness.runtime.awake_clock import steady_s
 from dkv_harness.systems.supervised.dkv import DkvSystem
 from dkv_harness.workloads.owners.model.lifetime import NEW_LEADER_S, ROUNDING_S, Lifetime
 from dkv_harness.workloads.side_client import Exercised, RunContext, SideClient
 from dkv_harness.workloads.unexpected import Errors
 
-NAME = "expiry while idle"
+NAME = declare_check("expiry while idle", "a key expires within about 10 s although nobody writes")
 TTL_S = 0.6
 STAGGERED_TTLS_S = (0.3, 0.6, 0.9, 1.2, 1.5)
 """The times to live of the keys that are written before the leader is isolated.

@@ -23,12 +23,14 @@ from dkv_harness.experiment.experiment import Experiment
 from dkv_harness.experiment.final_phase import BOUND_S
 from dkv_harness.faults.fault import UNTIL_SERVED, Fault
 from dkv_harness.faults.plan.steps import NodeFault
-from dkv_harness.history.records import Check, Phase, Validity
+from dkv_harness.history.records import Check, Phase, Validity, declare_check
 from dkv_harness.interfaces import NotApplied, Unknown
 from dkv_harness.systems import registry
 from dkv_harness.workloads.side_client import SideClient
 
-NAME = "liveness during faults"
+NAME = declare_check(
+    "liveness during faults", "each majority serves a write and reads while the other nodes are faulty"
+)
 KEY = "liveness"
 TIMEOUTS_S = (1.0, 5.0)
 """The timeout of a request doubles from the first value to the second, so that a slow cluster passes too."""

@@ -7,11 +7,11 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from dkv_harness.faults.plan.plan import Plan
-from dkv_harness.history.records import Check, Validity
+from dkv_harness.history.records import Check, Validity, declare_check
 from dkv_harness.interfaces import Certificates
 from dkv_harness.workloads.side_client import RunContext, SideClient
 
-NAME = "certificates renewed"
+NAME = declare_check("certificates renewed", "within 30 s every node serves its newest certificate")
 EVERY_S = 10.0
 BOUND_S = 30.0
 """The time allowed for all nodes to load their new files, which they poll every few seconds."""

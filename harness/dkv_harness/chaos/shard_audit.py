@@ -22,12 +22,16 @@ import msgspec
 from dkv.client import Answer, AsyncClient, DkvError, Get, Set
 from dkv.slots import slot_of
 from dkv_harness.experiment.shard_checks import Epochs
-from dkv_harness.history.records import Check, Validity
+from dkv_harness.history.records import Check, Validity, declare_check
 from dkv_harness.systems.supervised.dkv import DkvSystem
 from dkv_harness.workloads.side_client import Exercised, RunContext, SideClient
 from dkv_harness.workloads.unexpected import Errors
 
-NAME = "marker keys"
+NAME = declare_check(
+    "marker keys",
+    "extra keys written alongside the workload keep their value, revision, idempotency id and time to live when "
+    "their slot moves",
+)
 TABLES = "shards.jsonl"
 POLL_S = 0.3
 WRITE_S = 0.1

@@ -31,7 +31,7 @@ from dkv_harness.checker.transactions import is_transactional
 from dkv_harness.checker.verdicts import ADVICE, Explanation, Judgement, KeyVerdict, Outcome, overlap
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.operations import MISMATCH, NEVER, Operation, Pairing
-from dkv_harness.history.records import Check, Validity
+from dkv_harness.history.records import Check, Validity, declare_check
 
 STEPS_MAX = 3_000_000
 """The most search steps for one key, which take 10 to 30 s. The budget is per key, so that a key that is hard to decide
@@ -276,7 +276,7 @@ def fed(
 # ---- results as the checks of a run's verdict
 
 
-NAME = "linearizable"
+NAME = declare_check("linearizable", "there is an order of all operations that explains every response")
 EXPLAINED_MAX = 5
 """The maximum number of violations that are explained. Each may take seconds, and the first is usually enough."""
 

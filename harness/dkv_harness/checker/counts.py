@@ -10,9 +10,12 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Callable
 
-from dkv_harness.history.records import Check, Validity
+from dkv_harness.history.records import Check, Validity, declare_check
 
-NAME = "counts, lists and waits"
+NAME = declare_check(
+    "counts, lists and waits",
+    "no response shows half a transaction within a {tag}, counts an unchanged key twice, or brings back an expired key",
+)
 KINDS = ("transaction", "get", "count", "list", "wait")
 SHOWN_OPERATIONS = 6
 """A violation's report shows this many of the last answers, and as many events of the numbered transactions."""
@@ -78,5 +81,10 @@ class Answers:
             recent = sorted([*self._transactions, *self._reads], key=lambda each: each[0])
             lines = tuple(f"{time_s:.3f} s  {text}" for time_s, text in recent)
             self._violation = Check(
-                name=NAME, validity=Validity.INVALID, sentence=sentence, time_s=self._clock(), last_operations=lines
+                name=NAME,
+                validity=Validity.INVALID,
+                sentence=sentence,
+                key=key,
+                time_s=self._clock(),
+                last_operations=lines,
             )

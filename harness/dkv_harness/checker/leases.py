@@ -15,9 +15,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
-from dkv_harness.history.records import Check, Validity
+from dkv_harness.history.records import Check, Validity, declare_check
 
-NAME = "one holder at a time"
+NAME = declare_check("one holder at a time", "leases on a lock never overlap and a holder keeps its fencing token")
 ROUNDING_S = 0.003
 """The last this many seconds of a lease are not checked for overlaps, to allow for rounding.
 
@@ -50,6 +50,7 @@ class Overlap(NamedTuple):
     time_s: float
     sentence: str
     operations: tuple[str, ...]
+    lock: str
 
 
 class Leases:
@@ -99,6 +100,7 @@ class Leases:
                     name=NAME,
                     validity=Validity.INVALID,
                     sentence=overlap.sentence,
+                    key=overlap.lock,
                     time_s=overlap.time_s,
                     last_operations=overlap.operations,
                 )
@@ -120,6 +122,7 @@ class Leases:
                 name=NAME,
                 validity=Validity.INVALID,
                 sentence=sentence,
+                key=lease.lock,
                 time_s=self.clock(),
                 last_operations=self._operations(first, lease),
             )
@@ -132,7 +135,7 @@ class Leases:
         )
         time_s = self.clock()
         span_s = lease.answered_s - min(lease.sent_s, other.sent_s)
-        self._overlaps.append(Overlap(time_s - span_s, time_s, sentence, self._operations(other, lease)))
+        self._overlaps.append(Overlap(time_s - span_s, time_s, sentence, self._operations(other, lease), lease.lock))
 
     def _operations(self, earlier: Lease, latest: Lease) -> tuple[str, ...]:
         """Describe two conflicting grants on the run's clock. ``latest`` has just been answered."""

@@ -14,9 +14,9 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 
 from dkv.notation import counted
-from dkv_harness.history.records import Check, Validity
+from dkv_harness.history.records import Check, Validity, declare_check
 
-NAME = "mirrors"
+NAME = declare_check("mirrors", "each snapshot holds whole batches")
 PREFIX = "mirror/"
 FOLDERS = (f"{PREFIX}{{a}}/", f"{PREFIX}{{b}}/")
 FOLDER_KEYS = 100

@@ -13,9 +13,10 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
 from dkv_harness.history.events import EventType
-from dkv_harness.history.records import Check, Validity
+from dkv_harness.history.records import Check, Validity, declare_check
 
-NAME = "pipelines in order"
+NAME = declare_check("pipelines in order", "requests of one connection take effect in the order of sending")
+SHOWN_MAX = 8
 ANSWERED_MIN = 20
 """With fewer successful requests than this, from all senders together, the verdict is unknown."""
 
@@ -48,19 +49,36 @@ class Sender:
 
 
 def judge(senders: Sequence[Sender]) -> Check:
-    wrong = [each for sender in senders for each in (*_wrong_gets(sender), *_wrong_observations(sender))]
+    wrong = [(*each, sender) for sender in senders for each in (*_wrong_gets(sender), *_wrong_observations(sender))]
     answered = sum(step.end is EventType.OK for sender in senders for step in sender.steps)
     detail = {"answered": answered, "observed": sum(len(sender.observed) for sender in senders)}
     if wrong:
-        time_s, sentence = min(wrong)
-        return Check(name=NAME, validity=Validity.INVALID, sentence=sentence, time_s=time_s, detail=detail)
+        step, sentence, sender = min(wrong, key=lambda each: (each[0].time_s, each[1]))
+        return Check(
+            name=NAME,
+            validity=Validity.INVALID,
+            sentence=sentence,
+            key=step.key,
+            time_s=step.time_s,
+            last_operations=_last_on_key(sender, step),
+            detail=detail,
+        )
     if answered < ANSWERED_MIN:
         sentence = f"only {answered} pipelined requests succeeded"
         return Check(name=NAME, validity=Validity.UNKNOWN, sentence=sentence, detail=detail)
     return Check(name=NAME, validity=Validity.VALID, detail=detail)
 
 
-def _wrong_gets(sender: Sender) -> Iterator[tuple[float, str]]:
+def _last_on_key(sender: Sender, wrong: Step) -> tuple[str, ...]:
+    """Describe the last requests for the key of a wrong get, in the order of sending, and then that get."""
+    own = [step for step in sender.steps if step.key == wrong.key and step.time_s <= wrong.time_s and step is not wrong]
+    return tuple(
+        f"{step.time_s:.3f} s  {f'set {step.key} to' if step.is_set else f'get {step.key} →'} {step.number}  {step.end}"
+        for step in (*own[-SHOWN_MAX:], wrong)
+    )
+
+
+def _wrong_gets(sender: Sender) -> Iterator[tuple[Step, str]]:
     acknowledged: dict[str, int] = {}
     doubtful: set[tuple[str, int]] = set()
     sent = 0
@@ -75,12 +93,12 @@ def _wrong_gets(sender: Sender) -> Iterator[tuple[float, str]]:
             found = f"a get of {step.key} by {sender.name} found {step.number}"
             last = acknowledged.get(step.key, 0)
             if step.number > sent:
-                yield step.time_s, f"{found}, which was set after it on its connection"
+                yield step, f"{found}, which was set after it on its connection"
             elif step.number != last:
-                yield step.time_s, f"{found}, though {last} was the last that was set before it, and acknowledged"
+                yield step, f"{found}, though {last} was the last that was set before it, and acknowledged"
 
 
-def _wrong_observations(sender: Sender) -> Iterator[tuple[float, str]]:
+def _wrong_observations(sender: Sender) -> Iterator[tuple[Step, str]]:
     acknowledged: defaultdict[str, list[int]] = defaultdict(list)
     ends = {step.number: step.end for step in sender.steps if step.is_set}
     for step in sender.steps:
@@ -93,5 +111,5 @@ def _wrong_observations(sender: Sender) -> Iterator[tuple[float, str]]:
         before = acknowledged[read.key][: bisect_right(acknowledged[read.key], newest.number)]
         if before and read.number < before[-1]:
             missed = f"the set of {read.key} to {before[-1]}, which {sender.name} had sent before it"
-            yield read.time_s, f"the set of {newest.key} to {newest.number} was seen without {missed}"
+            yield read, f"the set of {newest.key} to {newest.number} was seen without {missed}"
         newest = max(newest, read, key=lambda step: step.number)

@@ -19,9 +19,11 @@ from math import inf
 
 from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import MISMATCH, Operation
-from dkv_harness.history.records import Check, Validity
+from dkv_harness.history.records import Check, Validity, declare_check
 
-NAME = "watches"
+NAME = declare_check(
+    "watches", "each watcher receives every change once and in order, and never lags 15 s behind a healthy cluster"
+)
 WRITES = ("write", "cas")
 BEHIND_S = 15
 """The maximum time that a watcher may take to receive an acknowledged change.

@@ -25,7 +25,7 @@ from dkv_harness.exits import VERDICTS
 from dkv_harness.history import files, limits
 from dkv_harness.history.events import EventType, Header
 from dkv_harness.history.operations import MISMATCH, NEVER, HistoryError, Operation
-from dkv_harness.history.records import Assumption, Check, Validity, Verdict
+from dkv_harness.history.records import Assumption, Check, Validity, Verdict, with_claims
 from dkv_harness.report import files as reports
 from dkv_harness.report.recording import Recording
 from dkv_harness.runtime.terminal import clean, table
@@ -258,7 +258,7 @@ def page(verdict: FileVerdict) -> str:
         verdict=Verdict(
             validity=verdict.validity,
             sentence=found[0].sentence or fine,
-            checks=found,
+            checks=with_claims(found),
             assumptions=() if timed else (TIMELESS,),
             statistics={},
         ),

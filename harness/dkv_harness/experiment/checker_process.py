@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 
 from dkv_harness.checker.checker import EXPLAINED_MAX, STEPS_MAX, Checker
+from dkv_harness.checker.checker import NAME as LINEARIZABLE
 from dkv_harness.checker.explanation import explain, explanation_of
 from dkv_harness.checker.models import MODELS
 from dkv_harness.checker.promises.assessment import PromiseVerdict, standing_of
@@ -21,9 +22,9 @@ from dkv_harness.checker.verdicts import Explanation, Judgement
 from dkv_harness.cluster.processes.child_process import Parent
 from dkv_harness.history.events import Event
 from dkv_harness.history.operations import HistoryError
-from dkv_harness.history.records import Check, Validity
+from dkv_harness.history.records import CLAIMS, Check, Validity, declare_check
 
-NAME = "linearizability"
+NAME = declare_check("linearizability", CLAIMS[LINEARIZABLE])
 JUDGE_INTERVAL_S = 0.3
 """The pause between two reports. A violation should be reported within two seconds."""
 INTERIM_STEPS_MAX = 100_000

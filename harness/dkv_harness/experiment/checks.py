@@ -10,16 +10,31 @@ from typing import Any
 from msgspec.structs import replace
 
 from dkv_harness.history.events import Event, EventType
-from dkv_harness.history.records import NOT_APPLICABLE, Assumption, Check, NodeSample, Validity, Verdict
+from dkv_harness.history.records import (
+    NOT_APPLICABLE,
+    Assumption,
+    Check,
+    NodeSample,
+    Validity,
+    Verdict,
+    declare_check,
+    with_claims,
+)
 from dkv_harness.report.logs import CRASH_OFFSETS
 from dkv_harness.workloads.operations import CAS_MISMATCH
 
-PROGRESS = "progress"
-DIGESTS = "equal digests"
-CRASHES = "crashes"
-MENDED = "damage mended"
-WORK = "something was acknowledged"
-HARM = "faults were felt"
+PROGRESS = declare_check(
+    "progress", "within 20 s after healing a write is acknowledged and every key can be read at every node"
+)
+DIGESTS = declare_check("equal digests", "in the end all nodes hold the same data")
+CRASHES = declare_check(
+    "crashes",
+    "no node exits unexpectedly, and no log has a traceback, a critical message, or corruption that the testbed "
+    "did not inject",
+)
+MENDED = declare_check("damage mended", "each damaged node is repaired and votes again within 60 s after healing")
+WORK = declare_check("something was acknowledged", "enough operations succeeded")
+HARM = declare_check("faults were felt", "at least half of the faults fired")
 SHOWN_MAX = 3
 ASKED_PER_SUCCESS_MAX = 100
 """The maximum number of attempted operations per successful one. A run with fewer successes gets no verdict.
@@ -62,7 +77,7 @@ def verdict(checks: Sequence[Check], assumptions: Sequence[Assumption], statisti
     return Verdict(
         validity=validity,
         sentence=sentence,
-        checks=tuple(checks),
+        checks=with_claims(checks),
         assumptions=tuple(assumptions),
         statistics=dict(statistics),
     )
@@ -238,7 +253,8 @@ def harmed(due: int, fired: int) -> Check:
     check. They are reported separately, as a failed assumption of the run.
     """
     if 2 * fired >= due:
-        return Check(name=HARM, validity=Validity.VALID, detail={"due": due, "fired": fired})
+        sentence = "not every fault fired, but enough did for a verdict" if fired < due else ""
+        return Check(name=HARM, validity=Validity.VALID, sentence=sentence, detail={"due": due, "fired": fired})
     sentence = f"only {fired} of {due} faults fired, so what they were to test was not tested"
     return Check(name=HARM, validity=Validity.UNKNOWN, sentence=sentence)
 

@@ -14,9 +14,10 @@ from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.records import (
     Check,
     Validity,
+    declare_check,
 )
 
-NAME = "acknowledged exactly once"
+NAME = declare_check("acknowledged exactly once", "every acknowledged element is there once in the final reads")
 CHANGES = ("append", "add", "increment")
 
 

@@ -11,9 +11,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from dkv_harness.history.records import Check, NodeSample, Validity
+from dkv_harness.history.records import Check, NodeSample, Validity, declare_check
 
-NAME = "gossip converges"
+NAME = declare_check("gossip converges", "within 75 s all running members see each other as alive")
 ALIVE = "alive"
 GONE = ("left", "failed")
 OUTSIDERS = ("", "removed")

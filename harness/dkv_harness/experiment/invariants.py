@@ -24,14 +24,16 @@ from dataclasses import dataclass, field
 import msgspec
 
 from dkv.slots import HOME
-from dkv_harness.history.records import Check, NodeSample, Validity
+from dkv_harness.history.records import Check, NodeSample, Validity, declare_check
 
-ELECTION = "election safety"
-COMPLETE = "leader completeness"
-COMMIT = "commit index"
-PREFIX = "committed prefix"
-PRESERVED = "commits preserved"
-DURABLE = "durable state"
+ELECTION = declare_check("election safety", "at most one leader in a term")
+COMPLETE = declare_check("leader completeness", "a leader has every entry that was committed in an earlier term")
+COMMIT = declare_check("commit index", "a running node's commit index never decreases")
+PREFIX = declare_check("committed prefix", "nodes at the same log index have the same data")
+PRESERVED = declare_check("commits preserved", "no committed entry is rolled back")
+DURABLE = declare_check(
+    "durable state", "a node's term never decreases, it votes once per term, and it keeps what it reported as committed"
+)
 GONE = "committed entries are gone"
 STUCK = "this node has not caught up, although a majority has those entries"
 DIGESTS_MAX = 200_000

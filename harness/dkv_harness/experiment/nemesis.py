@@ -21,6 +21,7 @@ import msgspec
 
 from dkv_harness.errors import HarnessError
 from dkv_harness.faults.catalog import KINDS
+from dkv_harness.faults.descriptions import describe
 from dkv_harness.faults.fault import FAILOVER_S, ClusterShape, Family, Fault, Injection, Kind
 from dkv_harness.faults.life_cycle import HOLD_S, LifeCycle
 from dkv_harness.faults.world import World, resolve
@@ -103,7 +104,7 @@ class Nemesis:
         kind = self.own_kinds.get(fault.kind) or KINDS[fault.kind]
         self.active[fault.number] = f"{fault.kind} {','.join(fault.targets)}"
         self._begun[fault.number] = kind
-        life = LifeCycle(fault.number, fault.kind, self.clock, self.record)
+        life = LifeCycle(fault.number, fault.kind, self.clock, self.record, describe(kind, fault.parameters))
         try:
             injection = await self._inject(life, kind, fault)
             if injection is None:

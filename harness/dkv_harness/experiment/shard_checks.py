@@ -13,14 +13,14 @@ from dataclasses import dataclass, field
 
 from dkv.notation import counted
 from dkv.slots import HOME
-from dkv_harness.history.records import Check, NodeSample, ReplicaSample, Validity
+from dkv_harness.history.records import Check, NodeSample, ReplicaSample, Validity, declare_check
 from dkv_harness.survey.shards import Table
 
-EPOCHS = "slot epochs"
-OWNERS = "one owner a slot"
-PLACEMENT = "even placement"
-PREPARED = "no transaction left"
-REPLICAS = "equal replicas"
+EPOCHS = declare_check("slot epochs", "all nodes agree on the sequence of groups that have owned each slot")
+OWNERS = declare_check("one owner a slot", "at the end, each group owns the slots that the routing table assigns to it")
+PLACEMENT = declare_check("even placement", "at the end, slots, replicas and leaderships are spread evenly")
+PREPARED = declare_check("no transaction left", "at the end, no unfinished transaction holds keys")
+REPLICAS = declare_check("equal replicas", "at the end, all replicas of a group have the same state")
 SHOWN_MAX = 3
 
 Replicas = Mapping[int, Mapping[str, ReplicaSample]]

@@ -18,10 +18,12 @@ from dkv.slots import HOME
 from dkv_harness.experiment.checks import not_applicable
 from dkv_harness.experiment.onsets import Onsets, dated
 from dkv_harness.experiment.shard_checks import by_group
-from dkv_harness.history.records import Check, NodeSample, ReplicaSample, Validity
+from dkv_harness.history.records import Check, NodeSample, ReplicaSample, Validity, declare_check
 from dkv_harness.runtime.node_names import by_number
 
-NAME = "equal voters"
+NAME = declare_check(
+    "equal voters", "each node that has applied the same log as its leader names the same voters, in every Raft group"
+)
 
 Replicas = dict[str, NodeSample | ReplicaSample]
 """The replicas of one group, by the name of their node."""

@@ -159,6 +159,8 @@ class Kind(ABC):
     """
 
     name: ClassVar[str]
+    does: ClassVar[str] = ""
+    """One line for the reports on what the fault does. ``descriptions`` adds the values of its parameters."""
     family: ClassVar[Family]
     needs: ClassVar[frozenset[Ability]]
     nodes_min: ClassVar[int] = 1

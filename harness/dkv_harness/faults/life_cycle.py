@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
 from dkv_harness.errors import HarnessError
+from dkv_harness.faults.descriptions import Description
 from dkv_harness.faults.fault import Evidence, Injection
 from dkv_harness.history.records import FaultRecord, Phase
 
@@ -35,6 +36,7 @@ class LifeCycle:
     kind: str
     clock: Callable[[], float]
     record: Callable[[FaultRecord], None]
+    description: Description = field(default_factory=Description)
     injection: Injection = field(default_factory=Injection, init=False)
     fired: bool | None = field(default=None, init=False)
     """Whether an effect was seen so far, or None if that is unknown."""
@@ -120,5 +122,7 @@ class LifeCycle:
                 fired=fired,
                 detail=detail or self.injection.detail,
                 torn=self.injection.torn if phase is Phase.PROBE else (),
+                description=self.description.line if phase is Phase.INJECT else "",
+                category=self.description.category if phase is Phase.INJECT else "",
             )
         )

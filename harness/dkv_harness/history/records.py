@@ -5,6 +5,7 @@ Their times are by the same clock as the history's, so that everything can be dr
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from enum import StrEnum
 from typing import Any
 
@@ -37,6 +38,10 @@ class FaultRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     fired: bool | None = None
     detail: str = ""
     torn: tuple[str, ...] = ()
+    description: str = ""
+    """For an injection, what a fault of this kind does, with this fault's values."""
+    category: str = ""
+    """For an injection, the fault's family in plain words, such as ``network partitions``."""
 
 
 class ReplicaSample(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -125,6 +130,19 @@ NOT_APPLICABLE = "not applicable"
 """The key in ``Check.detail`` that has the reason why a check was not run."""
 
 
+CLAIMS: dict[str, str] = {}
+"""What must hold for each check to pass, by the check's name. ``declare_check`` fills it."""
+
+
+def declare_check(name: str, claim: str) -> str:
+    """Note in one line what a check proves, for the reports. Return its name.
+
+    The manual's table of checks has the same line, which a test ensures.
+    """
+    CLAIMS[name] = claim
+    return name
+
+
 class Check(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The result of one check of a run.
 
@@ -144,11 +162,17 @@ class Check(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     operations: tuple[dict[str, Any], ...] = ()
     last_operations: tuple[str, ...] = ()
     detail: dict[str, Any] = {}
+    claim: str = ""
+    """What must hold for the check to pass. It is set in a verdict, so that a report needs only the run's files."""
 
     @property
     def why_not_run(self) -> str:
         """Why the check was left out or does not apply, or "" if it ran. A check that did not run counts as valid."""
         return str(self.detail.get(NOT_APPLICABLE, ""))
+
+
+def with_claims(checks: Iterable[Check]) -> tuple[Check, ...]:
+    return tuple(msgspec.structs.replace(check, claim=CLAIMS.get(check.name, "")) for check in checks)
 
 
 DISK_MODEL = "disk model"

@@ -19,7 +19,7 @@ from typing import Any
 
 from dkv_harness.history.operations import Operation
 from dkv_harness.history.records import Check, NodeSample, Validity
-from dkv_harness.report import fields, statistics, summary, theme
+from dkv_harness.report import account, fields, statistics, summary, theme
 from dkv_harness.report.evidence import related_operations
 from dkv_harness.report.logs import Excerpt
 from dkv_harness.report.operations import client_rows, describe
@@ -225,6 +225,7 @@ def faults(these: Iterable[Band]) -> list[dict[str, Any]]:
             "where": summary.where(band),
             "fired": band.fired,
             "detail": band.detail,
+            "description": band.description,
         }
         for band in these
     ]
@@ -332,6 +333,7 @@ def _answer(recording: Recording) -> dict[str, Any]:
         "validity": str(verdict.validity),
         "word": summary.WORDS[verdict.validity],
         "sentence": summary.headline(recording),
+        "account": account.sentences(recording),
         "facts": summary.facts(recording),
         "figures": [asdict(figure) for figure in summary.figures(recording)],
         "command": summary.command(recording),
@@ -348,6 +350,7 @@ def _answer(recording: Recording) -> dict[str, Any]:
                 "name": check.name,
                 "validity": str(check.validity),
                 "sentence": check.sentence,
+                "claim": check.claim,
                 "key": check.key,
                 "time_s": check.time_s,
                 "detail": check.detail,

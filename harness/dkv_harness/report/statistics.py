@@ -38,6 +38,8 @@ class Band:
     fired: bool | None = None
     detail: str = ""
     refusal: str = ""
+    description: str = ""
+    category: str = ""
 
 
 def bands(records: Iterable[FaultRecord]) -> tuple[Band, ...]:
@@ -64,6 +66,8 @@ def _band(records: Sequence[FaultRecord]) -> Band:
         fired=False if refused else any(probes_fired) if probes_fired else None,
         detail="; ".join(dict.fromkeys(record.detail for record in records if record.detail)),
         refusal=(first.detail or "it was not injected") if refused else "",
+        description=first.description,
+        category=first.category,
     )
 
 

@@ -54,7 +54,7 @@ def facts(recording: Recording) -> tuple[tuple[str, str], ...]:
         ("network", manifest.get("network")),
         ("security", " and ".join(word for word in ("TLS", "tokens") if manifest.get(word.lower()))),
         ("conditions", conditions_in(manifest)),
-        ("backups", manifest.get("backups") or None),
+        ("backups planned", manifest.get("backups") or None),
         *((DISK_MODEL, each.sentence) for each in recording.verdict.assumptions if each.name == DISK_MODEL),
         ("time", f"{recording.duration_s:.1f} s"),
     ]
@@ -200,7 +200,7 @@ def set_up(recording: Recording) -> list[tuple[str, str]]:
     """
     given = {**recording.manifest, **particulars(recording), "command": command(recording)}
     given["planned operations"] = given.pop("late", None)
-    above = {*dict(facts(recording)), "again", "backups", "operations", "elapsed_s"}
+    above = {*dict(facts(recording)), "again", "backups", "operations", "elapsed_s", "clients"}
     return fields.rows({name: value for name, value in given.items() if name not in above and value is not False})
 
 

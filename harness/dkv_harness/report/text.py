@@ -14,7 +14,7 @@ from collections.abc import Iterable, Sequence
 
 from dkv_harness.history.operations import Operation
 from dkv_harness.history.records import LOG_POLL_S, Check, Validity
-from dkv_harness.report import fields, statistics, summary, tracebacks
+from dkv_harness.report import account, fields, statistics, summary, tracebacks
 from dkv_harness.report.evidence import ONSET, related_operations
 from dkv_harness.report.logs import Line
 from dkv_harness.report.operations import describe
@@ -67,6 +67,7 @@ def render(recording: Recording) -> str:
         head += _wrapped(f"Also violated: {', '.join(others)}")
     sections = [
         ("", head),
+        ("what happened", [line for sentence in account.sentences(recording) for line in _wrapped(sentence)]),
         ("run", table(summary.facts(recording))),
         ("to run again", _rerun_lines(recording)),
         ("counts", table([(figure.label, figure.value, figure.note) for figure in summary.figures(recording)])),
@@ -77,11 +78,8 @@ def render(recording: Recording) -> str:
         ("steps", [*map(clean, summary.steps(verdict))]),
         *((f"sub-history of {check.name}", story(check)) for check in verdict.checks),
         *((f"operations related to {check.name}", _related(recording, check)) for check in verdict.checks),
+        ("checks", _checks(verdict.checks)),
         *lead_up(recording),
-        (
-            "checks",
-            table([(c.name, "not run" if c.why_not_run else str(c.validity), c.sentence) for c in verdict.checks]),
-        ),
         ("details", [clean(f"{c.name}: {_detail(c)}") for c in verdict.checks if c.detail]),
         ("faults", faults(recording)),
         ("latency", _latency(recording)),
@@ -106,6 +104,18 @@ def _wrapped(sentence: str) -> list[str]:
 def _rerun_lines(recording: Recording) -> list[str]:
     replay, typed = summary.replay(recording), summary.command(recording)
     return [clean(replay)] + ([f"original command: {clean(typed)}"] if typed and typed != replay else [])
+
+
+def _checks(checks: Sequence[Check]) -> list[str]:
+    """Format a row for each check, with what it has found, or else with what it proves."""
+    return table(
+        [
+            (check.name, "not run", "")
+            if check.why_not_run
+            else (check.name, str(check.validity), check.sentence or check.claim)
+            for check in checks
+        ]
+    )
 
 
 def _detail(check: Check) -> str:
@@ -168,7 +178,7 @@ def faults(recording: Recording) -> list[str]:
     if not recording.faults:
         return []
     back = statistics.recoveries(recording.faults, recording.operations)
-    rows = [("#", "fault", "nodes", "from", "to", "probe", "first ok after")]
+    rows = [("#", "fault", "nodes", "from", "to", "probe", "first ok after", "")]
     for band, recovery in zip(recording.faults, back, strict=True):
         rows.append(
             (
@@ -179,6 +189,7 @@ def faults(recording: Recording) -> list[str]:
                 f"{band.healed_s:.2f} s" if band.healed_s is not None else "not healed",
                 FIRED[band.fired],
                 NEVER if recovery.after_set_s is None else duration(recovery.after_set_s),
+                band.description,
             )
         )
     return table(rows)
@@ -245,7 +256,8 @@ def _fault_lines(band: statistics.Band, *, is_on: bool) -> list[str]:
     state = "still on" if is_on else f"healed at {band.healed_s:.3f} s"
     idle = f", {FIRED[False]}" if band.fired is False else ""
     head = clean(f"{band.began_s:8.3f} s  {band.kind} {summary.where(band)}".rstrip() + f", {state}{idle}")
-    return [head, *(f"{'':12}{line}" for line in textwrap.wrap(clean(band.detail), COLUMNS - 14))]
+    told = "; ".join(filter(None, (band.description, band.detail)))
+    return [head, *(f"{'':12}{line}" for line in textwrap.wrap(clean(told), COLUMNS - 14))]
 
 
 def _first_lines(recording: Recording, moment_s: float) -> list[str]:

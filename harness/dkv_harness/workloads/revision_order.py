@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from dkv_harness.history.records import Check, Validity
+from dkv_harness.history.records import Check, Validity, declare_check
 from dkv_harness.interfaces import Token
 
-ORDER = "revision order"
+ORDER = declare_check("revision order", "a write that begins after another was acknowledged has a higher revision")
 
 
 class Numbered:

@@ -25,7 +25,8 @@ def related(check, *operations):
     recording = replace(
         parse("run", {}), header=Header(system="dkv", workload="set"), operations=operations, samples=SAMPLES
     )
-    return related_operations(replace(recording, verdict=verdict([check], [], {})), check)
+    judged = verdict([check], [], {})
+    return related_operations(replace(recording, verdict=judged), judged.checks[0])
 
 
 def test_earlier_writes_to_the_violated_key_are_listed_with_the_role_of_their_node():

@@ -19,10 +19,13 @@ from dkv_harness.faults import evidence
 from dkv_harness.faults.kinds.membership import Add, Leave, Remove, Transfer
 from dkv_harness.faults.kinds.shaping import SomeMessages
 from dkv_harness.faults.plan.steps import ADDING, REMOVING, Activity, NodeFault, Obstacle, Step, Subject
+from dkv_harness.history.records import declare_check
 from dkv_harness.interfaces import Link, MessageKind, Shape
 from dkv_harness.survey.status import NodeStatus
 
-NAME = "changes keep a majority"
+NAME = declare_check(
+    "changes keep a majority", "no removal is accepted that leaves the voters without a healthy majority"
+)
 NOTICE_S = 3.0
 """The time after which a leader must have noticed a fault at another node.
 

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 
+from dkv_harness.faults.catalog import KINDS
+from dkv_harness.faults.descriptions import Description, describe
 from dkv_harness.faults.fault import Evidence, Fault, Injection
 from dkv_harness.faults.life_cycle import LifeCycle
 from dkv_harness.history.records import FaultRecord
@@ -30,7 +32,8 @@ class FaultLog:
         """Record that a fault is injected now. The caller probes and heals it."""
         fault = Fault(number=len(self.faults) + 1, kind=kind, start_s=round(self._clock(), 3), duration_s=0.0)
         self.faults.append(fault)
-        life = LifeCycle(fault.number, kind, self._clock, self._record)
+        description = describe(KINDS[kind], {}) if kind in KINDS else Description()
+        life = LifeCycle(fault.number, kind, self._clock, self._record, description)
         life.note_injected(Injection(tuple(nodes), tuple(sorted(links)), detail=detail))
         return life
 

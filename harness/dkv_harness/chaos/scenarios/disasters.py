@@ -22,12 +22,20 @@ from dkv_harness.cluster.processes.dkv_command import run_dkv
 from dkv_harness.cluster.verbs import membership
 from dkv_harness.experiment import copies
 from dkv_harness.history.events import EventType
-from dkv_harness.history.records import Check, Validity
+from dkv_harness.history.records import Check, Validity, declare_check
 from dkv_harness.interfaces import Client, NotApplied, Unknown
 from dkv_harness.survey.shards import Table
 from dkv_harness.survey.status import NodeStatus
 from dkv_harness.systems.supervised import dkv_backups
 
+SAVED = declare_check("saved state", "the saved state is one that the old cluster really had")
+EVERYWHERE = declare_check(
+    "saved state at every node", "at the end, every node of the new cluster has the saved values"
+)
+REPLACED_STOP = declare_check("replaced nodes stop", "after a recovery, the old nodes exit on their own")
+NEVER_MIX = declare_check(
+    "clusters never mix", "no client is served by both clusters, and no lost node becomes a member of the new one"
+)
 SIDE_KEY = "witness"
 """The key that each ``ProbeClient`` reads and writes. These operations are not recorded in the run's history."""
 CANDIDATES = 4096
@@ -106,13 +114,13 @@ def saved_state(copy: copies.Copy, writes: copies.Writes, table: Table | None = 
     """
     slots = table.slots if table else (HOME,) * SLOTS
     checks = [
-        copies.check("saved state", copy, {key: each for key, each in writes.items() if slots[slot_of(key)] == group})
+        copies.check(SAVED, copy, {key: each for key, each in writes.items() if slots[slot_of(key)] == group})
         for group in sorted(set(slots))
     ]
     if wrong := [check for check in checks if check.validity is not Validity.VALID]:
         return wrong[0]
     detail = {"keys": len(copy.values), "writes_before": sum(check.detail["writes_before"] for check in checks)}
-    return Check(name="saved state", validity=Validity.VALID, detail=detail)
+    return Check(name=SAVED, validity=Validity.VALID, detail=detail)
 
 
 def fewest_with_all(nodes: Sequence[str], groups: Collection[Collection[str]]) -> list[str]:
@@ -210,7 +218,7 @@ async def _grow_and_compare(
         for key, value in copy.values.items()
         if values.get(key) != value
     ]
-    scenario.expect("saved state at every node", wrong, keys=len(copy.values), nodes=[*held])
+    scenario.expect(EVERYWHERE, wrong, keys=len(copy.values), nodes=[*held])
 
 
 async def _bring_back_lost(
@@ -249,7 +257,7 @@ async def _bring_back_lost(
             await _visits(probes, lost)
             statuses = await system.statuses([*new, *lost])
         if replaces:
-            scenario.expect("replaced nodes stop", await _not_stopping(scenario, lost))
+            scenario.expect(REPLACED_STOP, await _not_stopping(scenario, lost))
         with scenario.step("end", lost, "kill what is left of the old cluster, so that its clients look for others"):
             await system.kill(lost)
             await _visits(probes, lost)
@@ -260,7 +268,7 @@ async def _bring_back_lost(
         if event.type is EventType.OK and event.node in lost
     ]
     wrong += strays(statuses, lost)
-    scenario.expect("clusters never mix", wrong, served_by={each.title: sorted(each.served_by) for each in probes})
+    scenario.expect(NEVER_MIX, wrong, served_by={each.title: sorted(each.served_by) for each in probes})
 
 
 def strays(statuses: Mapping[str, NodeStatus], lost: Collection[str]) -> list[str]:

@@ -18,7 +18,7 @@ from dkv_harness.experiment.checks import SHOWN_MAX
 from dkv_harness.experiment.experiment import Experiment
 from dkv_harness.experiment.invariants import Invariants
 from dkv_harness.history.events import EventType
-from dkv_harness.history.records import Check, FaultRecord, Phase, Validity, Verdict
+from dkv_harness.history.records import Check, FaultRecord, Phase, Validity, Verdict, declare_check
 from dkv_harness.interfaces import Unrestorable
 from dkv_harness.survey.shards import Table
 from dkv_harness.systems.supervised.dkv import DkvSystem
@@ -40,7 +40,7 @@ SERVED = 100
 """The number of client operations that must succeed between two steps of a scenario."""
 WAIT_S = 60.0
 POLL_S = 0.1
-STEPS = "every step worked"
+STEPS = declare_check("every step worked", "no step of the procedure fails")
 
 Script = Callable[["Scenario"], Awaitable[None]]
 

@@ -14,9 +14,12 @@ from dkv_harness.cluster.startup import NODE_COMMAND, words_of
 from dkv_harness.errors import Undecided
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.operations import MISMATCH, pair
+from dkv_harness.history.records import declare_check
 from dkv_harness.survey.status import NodeStatus
 from dkv_harness.systems.supervised.dkv import DkvSystem
 
+LEVEL = declare_check("feature level", "the level does not rise while an old node remains")
+NO_ERROR = declare_check("no client saw an error", "the new version's Python client gets an answer to every operation")
 CLIENT_S = 5.0
 """The clients' timeout. It equals the default of dkv's client, because a user with defaults must see no error."""
 RAISED_S = 20.0
@@ -70,13 +73,13 @@ async def upgrade(scenario: Scenario, node_command: str | None, layout: Layout) 
             waiting.remove(name)
             await scenario.served()
         scenario.expect(
-            "feature level", early or await _upgrade_problems(scenario, new), before=old._asdict(), after=new._asdict()
+            LEVEL, early or await _upgrade_problems(scenario, new), before=old._asdict(), after=new._asdict()
         )
         if layout != ONE_GROUP:
             await _shard(scenario, layout)
         await scenario.served()
     longest_s = max(each.return_s - each.invoke_s for each in pair(scenario.events) if each.return_s is not None)
-    scenario.expect("no client saw an error", errors(scenario.events), longest_operation_s=round(longest_s, 3))
+    scenario.expect(NO_ERROR, errors(scenario.events), longest_operation_s=round(longest_s, 3))
 
 
 async def _shard(scenario: Scenario, layout: Layout) -> None:

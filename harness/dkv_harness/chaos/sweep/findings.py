@@ -16,7 +16,7 @@ import msgspec
 
 from dkv_harness.errors import UsageError
 from dkv_harness.faults.kinds.power import INSTALL, POINTS
-from dkv_harness.history.records import Check, Validity
+from dkv_harness.history.records import Check, Validity, declare_check
 
 KEYS = 4
 """The number of keys that the clients use around each crash.
@@ -112,8 +112,8 @@ def named(name: str) -> Crash:
     return Crash(point, int(kill_at), role, how)
 
 
-REACHED = "every crash happened"
-BACK = "who died came back"
+REACHED = declare_check("every crash happened", "a node crashed at each planned point")
+BACK = declare_check("who died came back", "each node that crashed started again from its files")
 SHOWN_MAX = 5
 COLUMNS = ("point", "crashes", "as leader", "as follower", "power lost", "back after", "at worst", "verdict")
 

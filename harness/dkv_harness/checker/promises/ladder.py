@@ -4,18 +4,25 @@ from __future__ import annotations
 
 from enum import StrEnum
 
+from dkv_harness.history.records import declare_check
+
 
 class Promise(StrEnum):
     """A consistency model. Each is listed before all the weaker ones that it implies."""
 
     LINEARIZABLE = "linearizable"
-    SEQUENTIAL = "sequential"
-    SERIALIZABLE = "serializable"
-    SNAPSHOT_ISOLATION = "snapshot-isolation"
-    CAUSAL = "causal"
-    READ_YOUR_WRITES = "read-your-writes"
-    MONOTONIC_READS = "monotonic-reads"
-    READ_COMMITTED = "read-committed"
+    SEQUENTIAL = declare_check(
+        "sequential", "one order of all operations explains every response, and keeps each process's order"
+    )
+    SERIALIZABLE = declare_check("serializable", "one order of all transactions explains every response")
+    SNAPSHOT_ISOLATION = declare_check(
+        "snapshot-isolation",
+        "a transaction reads one earlier state, and no other has since written a key that it writes",
+    )
+    CAUSAL = declare_check("causal", "a read sees every write that precedes it through sessions and reads")
+    READ_YOUR_WRITES = declare_check("read-your-writes", "a process reads nothing older than it wrote")
+    MONOTONIC_READS = declare_check("monotonic-reads", "a process reads nothing older than it read")
+    READ_COMMITTED = declare_check("read-committed", "a read sees only committed writes, or its own transaction's")
 
     def includes(self, other: Promise) -> bool:
         """Whether this consistency model implies ``other``, so that every history that satisfies it satisfies both."""

@@ -45,6 +45,7 @@ class CutClients(ClientShaping):
     """
 
     name = "cut-clients"
+    does = "drops all packets between the clients and a node"
     bounds: ClassVar = {"loss": (1.0, 1.0)}
 
 
@@ -52,6 +53,7 @@ class DropReplies(CutClients):
     """Drops only the packets to clients: requests still arrive on open connections, but no reply comes back."""
 
     name = "drop-replies"
+    does = "lets the clients' requests arrive, but drops the replies"
 
     def links(self, node: str, nodes: Sequence[str]) -> list[Link]:
         return [(node, CLIENTS)]
@@ -61,4 +63,5 @@ class DelayClients(ClientShaping):
     """Delays the clients' requests and replies, often so much that a client times out before its reply arrives."""
 
     name = "delay-clients"
+    does = "delays the clients' requests and replies"
     bounds: ClassVar = {"delay_s": (0.05, 0.8), "jitter_s": (0.0, 0.2)}

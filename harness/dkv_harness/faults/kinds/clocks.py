@@ -73,6 +73,7 @@ class ClockJump(ClockKind):
     """Moves the monotonic clock forwards, so that timers fire at once and leases expire."""
 
     name = CLOCK_JUMP.name
+    does = "moves a node's monotonic clock forwards, so that its timers fire early"
     which = CLOCK_JUMP.part.value
     setting = CLOCK_JUMP.field
 
@@ -84,6 +85,7 @@ class ClockRate(ClockKind):
     """Runs the monotonic clock either fast or slow. On a slow clock the node's leases last too long."""
 
     name = "clock-rate"
+    does = "runs a node's monotonic clock fast or slow"
     which = "monotonic"
     setting = "rate"
 
@@ -98,6 +100,7 @@ class HastyLeader(ClockRate):
     """
 
     name = "hasty-leader"
+    does = "runs the leader's clock fast while all links are slow"
     needs = ClockRate.needs | {Ability.SHAPE}
     nodes_min = 2
 
@@ -129,6 +132,7 @@ class WallJump(ClockJump):
     """Sets the wall clock forwards or backwards by up to an hour. Healing sets it back."""
 
     name = WALL_JUMP.name
+    does = "sets a node's date and time forwards or back"
     which = WALL_JUMP.part.value
     needs = frozenset({Ability.WALL_CLOCK})
 
@@ -143,6 +147,7 @@ class WallRate(ClockKind):
     """Runs the wall clock slow or fast."""
 
     name = "wall-rate"
+    does = "runs a node's date and time fast or slow"
     which = "wall"
     setting = "rate"
     needs = WallJump.needs

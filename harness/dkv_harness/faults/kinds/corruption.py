@@ -158,21 +158,25 @@ class FlipBit(Corruption):
     """Inverts one bit of a file."""
 
     name = DamageKind.FLIP_BIT.value
+    does = "inverts one bit in a file of a stopped node"
 
 
 class ZeroBlock(Corruption):
     """Zeroes one aligned block of 4 KiB, or gives it other contents."""
 
     name = DamageKind.ZERO_BLOCK.value
+    does = "overwrites one block in a file of a stopped node"
 
 
 class CutFile(Corruption):
     """Truncates a file."""
 
     name = DamageKind.CUT_FILE.value
+    does = "truncates a file of a stopped node"
 
 
 class LoseFile(Corruption):
     """Deletes a file."""
 
     name = DamageKind.LOSE_FILE.value
+    does = "deletes a file of a stopped node"

@@ -75,6 +75,7 @@ class DiskFull(DiskKind):
     """Fails writes for lack of space. The node must report that it has written nothing."""
 
     name = DISK_FULL.name
+    does = "fails a node's writes as on a full disk"
 
     def parameters(self, rng: random.Random) -> Mapping[str, Any]:
         return DISK_FULL.setting()
@@ -87,6 +88,7 @@ class SlowFsync(DiskKind):
     """Delays every fsync. With the parameter ``hangs_after_s`` the disk then hangs, until the node is restarted."""
 
     name = "slow-fsync"
+    does = "delays each flush of a node's disk"
 
     def parameters(self, rng: random.Random) -> Mapping[str, Any]:
         return {"fsync_delay_s": milli(rng.choice((rng.uniform(0.01, 0.1), rng.uniform(0.1, 0.8))))}
@@ -113,6 +115,7 @@ class IoError(DiskKind):
     """Fails writes with EIO. The node is allowed to exit, since it cannot serve from an unreliable disk."""
 
     name = "io-error"
+    does = "fails a node's writes with an I/O error"
 
     def parameters(self, rng: random.Random) -> Mapping[str, Any]:
         return {"io_error": True}

@@ -151,6 +151,7 @@ class Add(MembersKind):
     """
 
     name = "add"
+    does = "adds a node to the cluster, which later leaves again"
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(*CHANGED_S)))
@@ -185,6 +186,7 @@ class Remove(MembersKind):
     """Removes a running member. Healing adds a new one."""
 
     name = "remove"
+    does = "removes a running member, and later adds a new one"
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         for name in nodes:
@@ -206,6 +208,7 @@ class Leave(Remove):
     """Makes a member leave gracefully. Healing adds a new one."""
 
     name = "leave"
+    does = "lets a member leave, and later adds a new one"
 
     async def take_out(self, world: World, name: str) -> None:
         await take_out_member(world, name, world.changes.leave)
@@ -215,6 +218,7 @@ class Replace(Remove):
     """Simulates a machine that is lost for good: kills a member and removes it while dead. Healing adds a new one."""
 
     name = "replace"
+    does = "kills a member for good, removes it, and later adds a new one"
     needs = frozenset({Ability.MEMBERS, Ability.PROCESS})
 
     async def take_out(self, world: World, name: str) -> None:
@@ -226,6 +230,7 @@ class SlowRemove(Remove):
     """Removes a member over slow links, so that its earlier acknowledgements arrive when it is no longer a member."""
 
     name = "slow-remove"
+    does = "removes a member over slow links, and later adds a new one"
     needs = frozenset({Ability.MEMBERS, Ability.SHAPE})
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
@@ -247,6 +252,7 @@ class Transfer(MembersKind):
     """Transfers the leadership to a follower."""
 
     name = "transfer"
+    does = "transfers the leadership to a follower"
     claims = False
     changes_voters = False
 

@@ -54,6 +54,7 @@ class Halves(Partition):
     """Splits the cluster as evenly as possible: five nodes into 2 | 3, four into 2 | 2."""
 
     name = "partition-halves"
+    does = "splits the cluster into two halves"
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(self.duration(rng), ("any",) * (cluster.nodes // 2))
@@ -63,6 +64,7 @@ class MinorityLeader(Partition):
     """Cuts off a minority that includes the leader, and has as many nodes as the cluster can lose."""
 
     name = "partition-minority-leader"
+    does = "cuts off a minority that includes the leader"
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(self.duration(rng), ("leader", *["any"] * (cluster.spare - 1)))
@@ -72,6 +74,7 @@ class Ring(Partition):
     """Links each node only to its neighbours in a ring, so that every node reaches a different majority."""
 
     name = "partition-ring"
+    does = "lets each node reach only its neighbours in a ring"
     nodes_min = 4
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
@@ -97,6 +100,7 @@ class Bridge(Partition):
     """Splits the cluster into two halves, and one node that still reaches both."""
 
     name = "partition-bridge"
+    does = "splits the cluster into two halves, which one node still connects"
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         others = ["any"] * ((cluster.nodes - 1) // 2)
@@ -113,6 +117,7 @@ class IsolateLeader(Partition):
     """Cuts the leader off from all other nodes."""
 
     name = "isolate-leader"
+    does = "cuts the leader off from all other nodes"
     target: ClassVar[str] = "leader"
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
@@ -123,6 +128,7 @@ class IsolateFollower(IsolateLeader):
     """Cuts a follower off from all other nodes, so that it keeps trying to start an election."""
 
     name = "isolate-follower"
+    does = "cuts a follower off from all other nodes"
     target = "follower"
 
 
@@ -130,6 +136,7 @@ class OneWay(Partition):
     """Cuts a node's incoming ("deaf") or outgoing ("mute") links, with all other nodes or with only one."""
 
     name = "one-way"
+    does = "cuts only a node's incoming or only its outgoing links"
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         role = rng.choice(("leader", "follower"))

@@ -154,6 +154,7 @@ class PowerLoss(Kind):
     """
 
     name = "power-loss"
+    does = "kills nodes, and discards all that they had not flushed"
     family = Family.POWER
     needs = frozenset({Ability.DISK, Ability.PROCESS})
     torn: ClassVar[bool] = False
@@ -201,6 +202,7 @@ class TornWrite(PowerLoss):
     """
 
     name = "torn-write"
+    does = "kills nodes, and keeps only a part of what they had not flushed"
     torn = True
 
 
@@ -218,6 +220,7 @@ class SlowDiskPowerLoss(PowerLoss):
     """
 
     name = "power-loss-slow-disks"
+    does = "cuts the power of all nodes while disks are slow, and starts the leader last"
     nodes_min = 3
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
@@ -345,6 +348,7 @@ class KillAtFsync(CrashPoint):
     """Crashes a node just before its k-th fsync."""
 
     name = "kill-at-fsync"
+    does = "crashes a node just before it flushes its disk"
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         parameters = {"point": "fsync", "kill_at": rng.randint(1, 50), **_loss(rng)}
@@ -355,6 +359,7 @@ class LostAnswers(CrashPoint):
     """Crashes the leader after it has applied writes but before it replies, so that the clients retry them all."""
 
     name = "lost-answers"
+    does = "crashes the leader after it has applied writes, but before it replies"
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         point = rng.choice(("apply.after", "apply.after", "apply.after", "answer.before"))
@@ -407,6 +412,7 @@ class KillAtPoint(CrashPoint):
     """
 
     name = "kill-at-point"
+    does = "crashes a node at a chosen point in its code"
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         point = rng.choice((*POINTS, *OFTEN))
@@ -420,6 +426,7 @@ class KillAtInstall(CrashPoint):
     """Cuts a follower off until it needs a snapshot, and crashes it while it installs that snapshot."""
 
     name = "kill-at-install"
+    does = "cuts a follower off until it needs a snapshot, and crashes it while it installs that"
     nodes_min = 3
     needs = CrashPoint.needs | {Ability.CUT}
 

@@ -66,6 +66,7 @@ class Kill(Kind):
     """Kills some nodes with SIGKILL. Healing restarts them."""
 
     name = "kill"
+    does = "kills nodes with SIGKILL, and later starts them again"
     family = Family.KILL
     needs = frozenset({Ability.PROCESS})
 
@@ -87,6 +88,7 @@ class KillFollower(Kill):
     """Kills one follower. The cluster keeps serving the load, however often this fault is repeated."""
 
     name = "kill-follower"
+    does = "kills one follower, and later starts it again"
     nodes_min = 2
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
@@ -97,6 +99,7 @@ class KillLeader(Kill):
     """Kills only the leader."""
 
     name = "kill-leader"
+    does = "kills the leader, and later starts it again"
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(*DOWN_S)), ("leader",))
@@ -106,6 +109,7 @@ class KillAll(Kill):
     """Kills all nodes at once, so that only what they wrote to their files survives."""
 
     name = "kill-all"
+    does = "kills all nodes at once, and later starts them again"
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(*OUTAGE_S)), ("all",))
@@ -115,6 +119,7 @@ class SlowElection(Kill):
     """Kills the leader while all links are delayed, so that several nodes become candidates at the same time."""
 
     name = "slow-election"
+    does = "kills the leader while all links are slow"
     needs = frozenset({Ability.PROCESS, Ability.SHAPE})
     nodes_min = 3
 
@@ -140,6 +145,7 @@ class LeaderHunt(SlowElection):
     """
 
     name = "leader-hunt"
+    does = "kills the leader, and then each new leader, while links are slow"
     nodes_min = 5
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
@@ -209,6 +215,7 @@ class Stop(Kill):
     """Stops some nodes with SIGTERM, as an operator would: a node hands over its leadership and exits."""
 
     name = "stop"
+    does = "stops nodes with SIGTERM, and later starts them again"
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         await world.system.terminate(nodes)
@@ -219,6 +226,7 @@ class RestartAll(Stop):
     """Stops all nodes gracefully, and restarts them at the same time."""
 
     name = "restart-all"
+    does = "stops all nodes with SIGTERM, and starts them together"
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(*OUTAGE_S)), ("all",))
@@ -232,6 +240,7 @@ class Pause(Kind):
     """
 
     name = "pause"
+    does = "freezes nodes with SIGSTOP"
     family = Family.PAUSE
     needs = frozenset({Ability.PROCESS})
 
@@ -258,6 +267,7 @@ class PauseFollowers(Pause):
     """
 
     name = "pause-followers"
+    does = "freezes all followers, so that the leader has no majority"
     nodes_min = 2
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
@@ -270,6 +280,7 @@ class PauseBlink(Pause):
     """
 
     name = "pause-blink"
+    does = "freezes a node in many short pauses"
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         first = "leader" if rng.random() < LEADER_SHARE else "follower"

@@ -25,6 +25,7 @@ class ResetPeers(Kind):
     """Repeatedly resets a node's connections with the other nodes."""
 
     name = "reset-peers"
+    does = "repeatedly resets a node's connections with the other nodes"
     family = Family.RESETS
     needs = frozenset({Ability.RESET})
     claims = False
@@ -59,5 +60,6 @@ class ResetClients(ResetPeers):
     """Repeatedly resets a node's connections with clients. A write may commit and its reply be lost."""
 
     name = "reset-clients"
+    does = "repeatedly resets a node's connections with clients"
     nodes_min = 1
     of_clients = True

@@ -74,6 +74,7 @@ class Delay(Shaping):
     """
 
     name = "delay"
+    does = "delays all messages between nodes"
     bounds: ClassVar = {"delay_s": (0.005, 0.2)}
 
 
@@ -81,6 +82,7 @@ class Jitter(Shaping):
     """Delays each message by a random time."""
 
     name = "jitter"
+    does = "delays each message between nodes by a random time"
     bounds: ClassVar = {"delay_s": (0.0, 0.02), "jitter_s": (0.01, 0.25)}
 
 
@@ -88,6 +90,7 @@ class Loss(Shaping):
     """Drops a share of the messages."""
 
     name = LOSS.name
+    does = "drops a share of the messages between nodes"
     bounds: ClassVar = {LOSS.field: (0.02, 0.4)}
 
 
@@ -95,6 +98,7 @@ class Duplicate(Shaping):
     """Delivers a share of the messages twice."""
 
     name = "duplicate"
+    does = "delivers a share of the messages between nodes twice"
     bounds: ClassVar = {"duplicate": (0.1, 0.7)}
 
 
@@ -102,6 +106,7 @@ class Reorder(Shaping):
     """Holds some messages back, so that later ones overtake them."""
 
     name = "reorder"
+    does = "holds some messages between nodes back, so that later ones overtake them"
     bounds: ClassVar = {"reorder": (0.1, 0.6), "jitter_s": (0.005, 0.05)}
 
 
@@ -109,6 +114,7 @@ class Bandwidth(Shaping):
     """Limits the bandwidth, so that appends queue up and heartbeats wait behind them."""
 
     name = BANDWIDTH.name
+    does = "limits the bandwidth between nodes"
     bounds: ClassVar = {BANDWIDTH.field: (20_000, 400_000)}
 
 
@@ -116,6 +122,7 @@ class SomeMessages(Shaping):
     """Delays, drops or duplicates the messages of one kind. All others pass, and so can overtake them."""
 
     name = "some-messages"
+    does = "disturbs one kind of Raft message, and lets all others pass"
     family = Family.MESSAGES
     needs = frozenset({Ability.SORT})
     bounds: ClassVar = {"delay_s": (0.1, 0.6), "loss": (0.2, 0.6), "duplicate": (0.3, 1.0)}
@@ -137,6 +144,7 @@ class LateEntries(Shaping):
     """
 
     name = "late-entries"
+    does = "delays only log entries, so that a follower learns of them before it has them"
     family = Family.MESSAGES
     needs = frozenset({Ability.SORT})
 

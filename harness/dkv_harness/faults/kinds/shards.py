@@ -144,6 +144,7 @@ class MoveSlots(Moves):
     """Moves slots to other groups while they are read and written."""
 
     name = "move-slots"
+    does = "moves keys to other Raft groups while they are in use"
 
     def draw_move(self, world: World, table: Table, rng: random.Random) -> MoveRequest:
         return _draw_slot_move(world, table, rng)
@@ -157,6 +158,7 @@ class MoveReplica(Moves):
     """Moves replicas to other nodes, including nodes that held a replica of that group before."""
 
     name = "move-replica"
+    does = "moves Raft groups' replicas to other nodes"
 
     def draw_move(self, world: World, table: Table, rng: random.Random) -> MoveRequest:
         group = rng.choice([group for group in table.groups if group.id != HOME])
@@ -177,6 +179,7 @@ class MoveLeader(Moves):
     """Transfers the leaderships of groups to other replicas."""
 
     name = "move-leader"
+    does = "transfers the leadership of Raft groups"
     nodes_min = 2
 
     def draw_move(self, world: World, table: Table, rng: random.Random) -> MoveRequest:
@@ -196,6 +199,7 @@ class AddGroup(ShardsKind):
     """Adds a group, which takes its share of the slots. This shards a cluster that had only one group."""
 
     name = "add-group"
+    does = "adds a Raft group, which takes its share of the keys"
     changes_voters = True
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
@@ -216,6 +220,7 @@ class KillGroupLeader(Kill):
     """Kills the leader of a group other than the first."""
 
     name = "kill-group-leader"
+    does = "kills the leader of one Raft group"
     family = Family.SHARDS
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
@@ -229,6 +234,7 @@ class PauseGroupLeader(Pause):
     """
 
     name = "pause-group-leader"
+    does = "freezes the leader of one Raft group"
     family = Family.SHARDS
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
@@ -239,6 +245,7 @@ class IsolateGroupLeader(IsolateLeader):
     """Cuts a group's leader off from the other nodes. Clients still reach it, while its shard table goes stale."""
 
     name = "isolate-group-leader"
+    does = "cuts the leader of one Raft group off from the other nodes"
     family = Family.SHARDS
     target = GROUP_LEADER
 
@@ -250,6 +257,7 @@ class KillInMove(Kill):
     """
 
     name = "kill-in-move"
+    does = "kills a leader while keys move between Raft groups"
     family = Family.SHARDS
     needs = frozenset({Ability.PROCESS, Ability.MEMBERS})
 

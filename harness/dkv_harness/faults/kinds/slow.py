@@ -61,6 +61,13 @@ _INJECTED_BY: dict[Part, type] = {
     Part.MONOTONIC: ClockJump,
     Part.WALL: WallJump,
 }
+_DOES = {
+    Part.LINK: "impairs all links of one node",
+    Part.DISK: "impairs the disk of one node",
+    Part.CPU: "lets one node run for only a share of the time",
+    Part.MONOTONIC: ClockJump.does,
+    Part.WALL: WallJump.does,
+}
 
 
 def kind_of(fault: SimpleFault) -> type[Kind]:
@@ -69,4 +76,5 @@ def kind_of(fault: SimpleFault) -> type[Kind]:
     The class has the same name as the fault, and belongs to the fault family ``slow``.
     """
     fields = {"definition": fault, "name": fault.name, "family": Family.SLOW, "needs": frozenset({fault.needs})}
+    fields["does"] = _DOES[fault.part]
     return type(fault.name, (FromDefinition, _INJECTED_BY[fault.part]), fields)

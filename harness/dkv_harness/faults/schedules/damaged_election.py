@@ -54,6 +54,7 @@ class DamagedElection(Corruption):
     """
 
     name = "damaged-election"
+    does = "starts a damaged node and the lagging nodes before the healthy ones"
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         behind_s = milli(rng.uniform(*BEHIND_S))

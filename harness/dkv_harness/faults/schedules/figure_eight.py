@@ -66,6 +66,7 @@ class FigureEight(Kind):
     """
 
     name = "figure-eight"
+    does = "changes the leader twice, so that a majority has entries of an earlier term only"
     family = Family.PARTITION
     needs = frozenset({Ability.CUT, Ability.SHAPE, Ability.PROCESS})
     nodes_min = 3

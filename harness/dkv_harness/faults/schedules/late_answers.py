@@ -50,6 +50,7 @@ class LateAnswers(Kind):
     """
 
     name = "late-answers"
+    does = "delivers replies from a leader's earlier term after its log was overwritten"
     family = Family.MESSAGES
     needs = frozenset({Ability.CUT, Ability.SORT, Ability.MEMBERS})
     nodes_min = 5

@@ -60,6 +60,7 @@ class LoneWitness(Kind):
     """
 
     name = "lone-witness"
+    does = "lets a leader commit with one follower whose log had diverged, and kills it"
     family = Family.PARTITION
     needs = frozenset({Ability.SHAPE, Ability.PROCESS})
     nodes_min = 3

@@ -52,6 +52,7 @@ class Overtaken(Kind):
     """Isolates the leader under load, writes to the successor that the others elect, and reconnects the old leader."""
 
     name = "overtaken"
+    does = "isolates the leader under load, writes to its successor, and reconnects it"
     family = Family.PARTITION
     needs = frozenset({Ability.CUT, Ability.SHAPE})
     nodes_min = 3

@@ -36,6 +36,7 @@ class Purge(MembersKind):
     """Cuts the leader off in the largest possible minority, and asks it to remove nodes of the other side."""
 
     name = "purge"
+    does = "cuts the leader off in a minority, and asks it to remove the other nodes"
     needs = frozenset({Ability.MEMBERS, Ability.CUT})
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:

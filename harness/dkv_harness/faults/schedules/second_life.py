@@ -54,6 +54,7 @@ class SecondLife(Kind):
     """
 
     name = "second-life"
+    does = "delivers a reply about a read to a follower that has restarted since it asked"
     family = Family.MESSAGES
     needs = frozenset({Ability.SORT, Ability.PROCESS})
     nodes_min = 3

@@ -51,6 +51,7 @@ class SplitChange(MembersKind):
     """
 
     name = "split-change"
+    does = "asks both an isolated leader and its successor to change the members"
     needs = frozenset({Ability.MEMBERS, Ability.CUT, Ability.SHAPE})
     nodes_min = 4
 

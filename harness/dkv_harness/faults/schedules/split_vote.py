@@ -50,6 +50,7 @@ class SplitVote(Kind):
     """
 
     name = "split-vote"
+    does = "kills the leader while the followers are split in two, and delivers votes twice"
     family = Family.MESSAGES
     needs = frozenset({Ability.SORT, Ability.PROCESS})
     nodes_min = 5

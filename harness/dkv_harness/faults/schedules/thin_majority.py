@@ -80,6 +80,7 @@ class ThinMajority(Kind):
     """
 
     name = "thin-majority"
+    does = "offers a bare majority a snapshot that is older than their logs, and kills the leader"
     family = Family.PARTITION
     needs = frozenset({Ability.SHAPE, Ability.SORT, Ability.PROCESS})
     nodes_min = 3

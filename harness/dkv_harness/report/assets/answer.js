@@ -7,11 +7,12 @@ function symbol(validity) {
 }
 
 function answer(jumps) {
-  const { validity, word, sentence, facts, figures } = told.answer;
+  const { validity, word, sentence, account, facts, figures } = told.answer;
   const line = facts.map(([label, given]) => element('span', {}, element('small', {}, label), ` ${given}`));
   return element(`header.answer.${validity}`, {},
     element('div.verdict', {}, element('h1', {}, symbol(validity), word), element('p.facts', {}, ...line)),
     element(sentence.length > 150 ? 'p.sentence.long' : 'p.sentence', {}, sentence),
+    element('div.account', {}, ...account.map((words) => element('p', {}, words))),
     element('div.actions', {}, ...jumps, replay()),
     element('dl.figures', {}, ...figures.map(figure)));
 }
@@ -40,7 +41,8 @@ function assumptions() {
   const broken = told.answer.assumptions.filter((one) => !one.held);
   if (!broken.length) return '';
   return element('section.assumptions', {}, element('h2', {}, 'Assumptions that did not hold'),
-    element('ul', {}, ...broken.map((one) => element('li', {}, element('strong', {}, one.name), ` ${one.sentence}`))));
+    element('ul', {}, ...broken.map((one) => element('li', {}, element('strong', {}, one.name), ` ${one.sentence}`))),
+    element('p.quiet', {}, 'So the run tested less than it was meant to. That does not change the verdict.'));
 }
 
 function table(head, rows, kinds = []) {
@@ -50,19 +52,27 @@ function table(head, rows, kinds = []) {
 }
 
 function checks(show) {
-  const rows = told.answer.checks.map((check) => [
-    check.detail['not applicable'] ? '' : symbol(check.validity), check.name,
+  const rank = (check) => (check.detail['not applicable'] ? 3 : ['invalid', 'unknown', 'valid'].indexOf(check.validity));
+  const rows = [...told.answer.checks].sort((a, b) => rank(a) - rank(b)).map((check) => [
+    check.detail['not applicable'] ? '' : symbol(check.validity), check.name, check.claim,
     element('span', {}, check.sentence || (check.detail['not applicable'] && 'not run')
-      || { valid: 'nothing wrong was found', invalid: 'violated', unknown: 'not decided' }[check.validity],
+      || { valid: 'held', invalid: 'violated', unknown: 'not decided' }[check.validity],
       check.time_s === null || check.validity === 'valid' ? ''
         : element('button.beside', { type: 'button', onclick: () => show(check) }, `show ${moment(check.time_s, 1e-3)}`),
-      element('small.detail', {}, check.detail_in_words),
-      ...check.last_operations.map((line) => element('small.detail', {}, element('code', {}, line)))),
+      element('small.detail', {}, check.detail_in_words)),
   ]);
   if (!rows.length) return '';
   const held = told.answer.assumptions.filter((one) => one.held);
-  return element('section', {}, element('h2', {}, 'Checks'), table(['', 'check', 'what was found'], rows, ['', 'name', 'wide']),
+  return element('section', {}, element('h2', {}, 'Checks'),
+    table(['', 'check', 'what must hold', 'what was found'], rows, ['', 'name', 'half', 'half']),
     held.length ? element('p.quiet', {}, `Assumptions that held: ${held.map((one) => one.name).join(', ')}.`) : '');
+}
+
+/** The operations that last touched the key of each violation. */
+function lastOperations() {
+  return told.answer.checks.filter((check) => check.last_operations.length).map((check) => element('section.last', {},
+    element('h2', {}, 'Last operations', element('small', {}, ` ${check.name}`, check.key === null ? '' : `, key ${check.key}`)),
+    ...check.last_operations.map((line) => element('small.detail', {}, element('code', {}, line)))));
 }
 
 function steps() {
@@ -77,10 +87,11 @@ function faultTable(show) {
     return [
       element('button.link', { type: 'button', onclick: () => show(fault) }, fault.kind), element('span', {}, fault.where),
       moment(fault.began_s, 0.01), fault.healed_s === null ? 'not healed' : moment(fault.healed_s, 0.01), FIRED[fault.fired],
-      set === null ? 'never' : span(set), heal === null ? '–' : span(heal), fault.detail,
+      set === null ? 'never' : span(set), heal === null ? '–' : span(heal),
+      element('span', {}, fault.description, element('small.detail', {}, fault.detail)),
     ];
   });
-  const head = ['fault', 'nodes', 'from', 'to', 'probe', 'first ok after', 'after healing', ''];
+  const head = ['fault', 'nodes', 'from', 'to', 'probe', 'first ok after', 'after healing', 'what it does'];
   return element('section', {}, element('h2', {}, 'Faults'), table(head, rows, ['', 'nodes', 'number', 'number', '', 'number', 'number', 'wide']));
 }
 

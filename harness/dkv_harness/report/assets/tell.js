@@ -53,6 +53,7 @@ function tellFault(k) {
       ['number', String(fault.fault)],
       ['from', moment(fault.began_s, 1e-3)],
       ['to', fault.healed_s === null ? 'never healed' : `${moment(fault.healed_s, 1e-3)}, after ${span(fault.healed_s - fault.began_s)}`],
+      ['what it does', fault.description || null],
       ['probe', FIRED[fault.fired]],
       ['detail', fault.detail || null],
       ['first ok', back === null ? 'never again' : `${span(back)} after it was set`],

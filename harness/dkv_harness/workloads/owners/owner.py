@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from contextlib import asynccontextmanager, suppress
 from enum import Enum, auto
 from itertools import islice
 from typing import Any
@@ -15,7 +16,8 @@ from typing import Any
 from dkv.client import AsyncClient
 from dkv_harness.workloads.owners.drawing import RESTING, SHORT_TTLS_S, Drawing
 from dkv_harness.workloads.owners.model.lifetime import QUICK_S
-from dkv_harness.workloads.owners.model.promises import Promise
+from dkv_harness.workloads.owners.model.promises import Broken, Promise
+from dkv_harness.workloads.owners.model.reads import Miscount
 from dkv_harness.workloads.owners.model.timeline import Timeline
 from dkv_harness.workloads.owners.reader import Reader
 from dkv_harness.workloads.owners.session import Session
@@ -83,7 +85,7 @@ class Owner:
         writes.
         """
         with self.session.reporting():
-            async with self._group:
+            async with self._explaining(), self._group:
                 self._spawn(self._keep_doing(self._reader.read_any, self._read_pauses, ended))
                 self._spawn(self._keep_doing(self._reader.wait, 6, ended))
                 self._spawn(self._keep_doing(self.writer.repeat_any, 3 * self._read_pauses, ended))
@@ -96,6 +98,17 @@ class Owner:
                     self.timeline.tally.give_up(error)
                 for task in self._tasks:
                     task.cancel()
+
+    @asynccontextmanager
+    async def _explaining(self) -> AsyncIterator[None]:
+        """If the block ends with a wrong count, look for the key that is at fault before it is reported."""
+        try:
+            yield
+        except ExceptionGroup as group:
+            if isinstance(first := group.exceptions[0], Miscount):
+                with suppress(Broken):  # The scan may be wrong too.
+                    await self._reader.explain(first)
+            raise
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
         self._tasks.append(self._group.create_task(work))

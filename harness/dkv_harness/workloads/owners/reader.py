@@ -11,7 +11,14 @@ from dkv_harness.workloads.owners.drawing import BYTES, Drawing
 from dkv_harness.workloads.owners.model.notes import Note
 from dkv_harness.workloads.owners.model.operations import Command, Item, Listing, Window
 from dkv_harness.workloads.owners.model.promises import Broken, Promise
-from dkv_harness.workloads.owners.model.reads import judge_awaited, judge_count, judge_items, judge_listing
+from dkv_harness.workloads.owners.model.reads import (
+    Miscount,
+    blame_key,
+    judge_awaited,
+    judge_count,
+    judge_items,
+    judge_listing,
+)
 from dkv_harness.workloads.owners.model.timeline import Timeline
 from dkv_harness.workloads.owners.session import Session
 from dkv_harness.workloads.owners.wire import Json, Response, command_json, item_in, request
@@ -80,6 +87,14 @@ class Reader:
         """
         level = Level(Promise.READS, self._clock(), STRONG)
         return await self._scan(level, PAGES_MAX, {"prefix": self._session.prefix + folder})
+
+    async def explain(self, miscount: Miscount) -> None:
+        """Scan the keys of a wrong count, to find the one that is at fault."""
+        level = Level(Promise.READS, self._clock())
+        query: Json = {"prefix": miscount.prefix, "keys": 1}
+        pages, _ = await self.pages(level, PAGES_MAX, query)
+        if pages and pages[-1]["next"] is None:
+            blame_key(self._timeline, miscount, {item["key"] for page in pages for item in page["items"]})
 
     async def wait(self) -> None:
         key = self._drawing.key()

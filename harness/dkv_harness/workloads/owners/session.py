@@ -104,7 +104,7 @@ class Session:
         except* Broken as group:
             broken = group.exceptions[0]
             assert isinstance(broken, Broken), "a session has nested its task groups"
-            key = self.key_in(str(broken))
+            key = broken.key or self.key_in(str(broken))
             self.shared.report(broken, key, shown([*self._notes], broken.evidence, key, self.prefix))
 
     def key_in(self, sentence: str) -> str:

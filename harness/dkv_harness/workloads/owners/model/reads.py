@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
+from collections.abc import Collection
 from itertools import pairwise
 
 from dkv_harness.workloads.owners.model.operations import Item, Items, Listing, Window
@@ -25,6 +26,15 @@ ESTIMATE_S = 2.0
 
 That TTL is only a node's estimate, and moving the key to another group may add a second.
 """
+
+
+class Miscount(Broken):
+    """A wrong count or folder. Its answer does not show which key under ``prefix`` is at fault; see ``blame_key``."""
+
+    def __init__(self, sentence: str, prefix: str, window: Window) -> None:
+        super().__init__(Promise.COUNTS, sentence)
+        self.prefix = prefix
+        self.window = window
 
 
 def judge_items(timeline: Timeline, window: Window, items: Items, request: str = "read") -> None:
@@ -78,10 +88,11 @@ def judge_listing(timeline: Timeline, window: Window, listing: Listing) -> None:
     judge_items(timeline, window, items, "scan")
     for folder, its_keys in folders.items():
         least, most = _bounds(_presences(timeline, window, its_keys), timeline.states(window))
-        if folder in listing.folders:
-            expect(Promise.COUNTS, most > 0, "the folder {!r} is listed, but has no keys", folder)
-        else:
-            expect(Promise.COUNTS, least == 0, "the folder {!r} is not listed, but has {} keys", folder, least)
+        timeline.tally.counts[Promise.COUNTS] += 1
+        if folder in listing.folders and not most:
+            raise Miscount(f"the folder {folder!r} is listed, but has no keys", folder, window)
+        if folder not in listing.folders and least:
+            raise Miscount(f"the folder {folder!r} is not listed, but has {least} keys", folder, window)
 
 
 def judge_count(timeline: Timeline, window: Window, prefix: str, count: int) -> None:
@@ -91,8 +102,28 @@ def judge_count(timeline: Timeline, window: Window, prefix: str, count: int) -> 
         bounds = {_bounds(presences, range(state, state + 1)) for state in states}
     else:
         bounds = {_bounds(presences, states)}
-    fits = any(least <= count <= most for least, most in bounds)
-    timeline.tally.expect(Promise.COUNTS, fits, "{!r} counts {} keys, outside the bounds {}", prefix, count, bounds)
+    timeline.tally.counts[Promise.COUNTS] += 1
+    if not any(least <= count <= most for least, most in bounds):
+        raise Miscount(f"{prefix!r} counts {count} keys, outside the bounds {bounds}", prefix, window)
+
+
+def blame_key(timeline: Timeline, miscount: Miscount, scanned: Collection[str]) -> None:
+    """Name the key that explains a wrong count, if a later scan of all keys under its prefix shows one.
+
+    Only keys that were not written since the count can tell, and the one that was written last is the likeliest.
+    """
+    window = miscount.window
+    first_state = timeline.states(window).start
+    for key in sorted(timeline.keys(miscount.prefix), key=lambda key: -timeline.versions[key][-1][0]):
+        state, row = timeline.versions[key][-1]
+        if state > first_state:
+            continue
+        if key in scanned and (row is None or row.was_gone(window.since_s)):
+            miscount.blame(key, f"a later scan has {key!r}, which was {'deleted' if row is None else 'due to expire'}")
+            return
+        if key not in scanned and row is not None and not row.may_be_gone(window.answered_s):
+            miscount.blame(key, f"a later scan lacks {key!r}, which had {row}")
+            return
 
 
 def _fitting_states(

@@ -11,7 +11,7 @@ from functools import partial
 from dkv.client import AsyncClient, Client
 from dkv_harness.faults.plan.plan import Plan
 from dkv_harness.faults.plan.workloads import SERVICE
-from dkv_harness.history.records import Check, Validity
+from dkv_harness.history.records import Check, Validity, declare_check
 from dkv_harness.systems.supervised.dkv import DkvSystem
 from dkv_harness.workloads.owners.model.promises import ServicePromise, Tally
 from dkv_harness.workloads.owners.scripted import Scripted, cast_for
@@ -33,7 +33,7 @@ PAUSE_S = 1.0
 class Services(Scripted):
     """The workload ``service``. ``Stage`` explains the last three arguments."""
 
-    name = SERVICE.check
+    name = declare_check(SERVICE.check, "both Python clients behave as the manual says while their links fail")
     prefix = PREFIX
 
     def __init__(

@@ -8,7 +8,14 @@ from itertools import accumulate
 import pytest
 from dkv_harness.workloads.owners.model.operations import Answer, Batch, Command, Item, Listing, Result, Window
 from dkv_harness.workloads.owners.model.promises import Broken, Promise
-from dkv_harness.workloads.owners.model.reads import judge_awaited, judge_count, judge_items, judge_listing
+from dkv_harness.workloads.owners.model.reads import (
+    Miscount,
+    blame_key,
+    judge_awaited,
+    judge_count,
+    judge_items,
+    judge_listing,
+)
 from dkv_harness.workloads.owners.model.writes import judge_write
 
 from tests.harness.workloads.owners.model.timelines import after, broken_by, extend, put
@@ -176,3 +183,21 @@ def test_a_scan_of_several_pages_is_not_taken_as_proof_that_a_pending_write_was_
 def test_a_key_missing_from_a_scan_is_reported_as_a_lost_write_instead_of_an_expiry() -> None:
     with pytest.raises(Broken, match=r"acknowledged writes.* a scan at 2.010 s shows 'a' as missing"):
         judge_listing(after(put("a", ttl_s=10)), at(2), Listing("", [], is_complete=True))
+
+
+@pytest.mark.parametrize(
+    ("scanned", "key", "finding"),
+    [
+        ({"a"}, "b", "a later scan lacks 'b'"),
+        ({"a", "b", "c"}, "c", "has 'c', which was deleted"),
+        ({"a", "b"}, "", "}"),
+    ],
+)
+def test_a_wrong_count_names_the_key_that_a_later_scan_shows_to_be_at_fault(scanned, key, finding) -> None:
+    timeline = after(Batch([put("a"), put("b"), put("c")]), Command("delete", "c"))
+    with pytest.raises(Miscount) as raised:
+        judge_count(timeline, at(9), "", 7)
+    blame_key(timeline, raised.value, scanned)
+    assert raised.value.key == key
+    assert "'' counts 7 keys, outside the bounds {(2, 2)}" in str(raised.value)
+    assert finding in str(raised.value)

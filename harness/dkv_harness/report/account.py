@@ -1,0 +1,78 @@
+"""A run in a few plain sentences: what the clients did, which faults took effect, and what that shows. Pure."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+
+from dkv.notation import counted
+from dkv_harness.history.records import Validity
+from dkv_harness.report import summary
+from dkv_harness.report.operations import client_rows
+from dkv_harness.report.recording import Recording
+
+LISTED_MAX = 6
+OPERATIONS = {
+    "read": "read",
+    "write": "write",
+    "cas": "compare-and-set",
+    "delete": "delete",
+    "append": "append",
+    "add": "addition",
+    "increment": "increment",
+    "txn": "transaction",
+    "scan": "scan",
+    "transfer": "transfer",
+}
+"""The noun for each kind of operation. Any other kind is shown by its own name."""
+LINEARIZABILITY = ("linearizability", "linearizable")
+
+
+def sentences(recording: Recording) -> list[str]:
+    return [*filter(None, (_work(recording), _faults(recording), _meaning(recording)))]
+
+
+def _work(recording: Recording) -> str:
+    operations = recording.operations
+    if not operations:
+        return ""
+    planned = recording.verdict.statistics.get("clients")
+    if isinstance(planned, int):
+        who = f"{counted(planned, 'client')} and the testbed's own checks" if planned else "The testbed"
+    else:
+        who = counted(len(set(client_rows(operations).values())), "client")
+    kinds = Counter(operation.f for operation in operations).most_common()
+    counts = [counted(count, OPERATIONS[f]) if f in OPERATIONS else f"{count:,} × {f}" for f, count in kinds]
+    keys = {operation.key for operation in operations} - {None}
+    where = f" on {counted(len(keys), 'key')}" if keys else ""
+    return f"{who} made {_listed(counts)}{where}."
+
+
+def _faults(recording: Recording) -> str:
+    faults = recording.faults
+    if not faults:
+        return "No fault was recorded."
+    fired = Counter(band.category or band.kind for band in faults if band.fired)
+    if not fired:
+        return f"Of {counted(len(faults), 'fault')}, none was seen to take effect."
+    categories = [f"{category} ({count})" for category, count in fired.most_common()]
+    return f"{fired.total()} of {counted(len(faults), 'fault')} took effect: {_listed(categories)}."
+
+
+def _meaning(recording: Recording) -> str:
+    verdict = recording.verdict
+    if violation := summary.violation(recording):
+        check = violation[0]
+        return f"This must hold, but did not: {check.claim}." if check.claim else ""
+    if verdict.validity is not Validity.VALID:
+        return "Nothing wrong was found, but the run does not show that the system is right." if verdict.checks else ""
+    if not any(check.name in LINEARIZABILITY and not check.why_not_run for check in verdict.checks):
+        return ""
+    scope = "even under these faults" if any(band.fired for band in recording.faults) else "but no fault tested that"
+    return f"Each answer was one that a single server could have given, {scope}."
+
+
+def _listed(items: Sequence[str]) -> str:
+    if len(items) > LISTED_MAX + 1:
+        items = [*items[:LISTED_MAX], f"{len(items) - LISTED_MAX} other kinds"]
+    return f"{', '.join(items[:-1])} and {items[-1]}" if items[1:] else items[0]
