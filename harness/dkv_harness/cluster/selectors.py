@@ -113,6 +113,8 @@ def select_together(
 
 
 def _terms(selector: str) -> list[str]:
+    if not isinstance(selector, str):  # Tests pass their own values.
+        raise TypeError(f'nodes are selected by one string, such as "leader" or "n1,n2", and not by {selector!r}')
     return [term for part in selector.split(",") if (term := part.strip())]
 
 

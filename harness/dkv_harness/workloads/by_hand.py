@@ -6,14 +6,17 @@ These are for systems other than dkv; ``recorded_client`` has the clients for dk
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from typing import Any, Self, TypeVar
 
+from dkv_harness.errors import UsageError
 from dkv_harness.history.events import EventType
 from dkv_harness.interfaces import Client, Mismatch, NotApplied, Unknown
 from dkv_harness.workloads.frozen_time import SteadyLoop, check_loop_clock
 from dkv_harness.workloads.operations import ATTEMPTS_MAX, CONTENTION
+from dkv_harness.workloads.recorded_client import SHARED
 from dkv_harness.workloads.recorder import Actor, Recorder
 
 T = TypeVar("T")
@@ -102,6 +105,7 @@ class StoreClient:
         # With a factory, the runner does not replace the thread's current loop, which may be pytest-asyncio's.
         self._runner = asyncio.Runner(loop_factory=SteadyLoop)
         self._is_closed = False
+        self._in_use = threading.Lock()
 
     def get(self, key: str) -> str | None:
         return self._run(self._client.get(key))
@@ -128,6 +132,12 @@ class StoreClient:
         self.close()
 
     def _run(self, work: Coroutine[Any, Any, T]) -> T:
-        # The loop does not run between calls. Let it notice the connections that were closed meanwhile.
-        self._runner.run(asyncio.sleep(0))
-        return self._runner.run(work)
+        if not self._in_use.acquire(blocking=False):
+            work.close()
+            raise UsageError(SHARED)
+        try:
+            # The loop does not run between calls. Let it notice the connections that were closed meanwhile.
+            self._runner.run(asyncio.sleep(0))
+            return self._runner.run(work)
+        finally:
+            self._in_use.release()

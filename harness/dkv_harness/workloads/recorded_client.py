@@ -23,6 +23,10 @@ from dkv_harness.workloads.frozen_time import check_clock, check_loop_clock
 from dkv_harness.workloads.recorder import Recorder
 
 OPERATIONS = {"get": "read", "set": "write", "delete": "delete"}
+SHARED = (
+    "two threads use this recorded client at once, and a history cannot show that: call `cluster.client()` in each "
+    "thread"
+)
 UNRECORDED = (
     "A writer that was not recorded may be the cause, since {why}. Only the clients of `cluster.client()` and "
     "`cluster.async_client()` are recorded: let every other writer use keys that these clients do not touch"
@@ -47,14 +51,25 @@ class RecordedClient:
     ) -> Client:
         """Make a client for one thread. Its reads are linearizable and its operations are recorded."""
         made: Client
+        using: dict[int, int] = {}
+        """The thread that has an operation under way, by the operation's process number."""
 
         def hear(event: users.Event) -> None:
+            thread = threading.get_ident()
             if event.type is users.EventType.INVOKE:
                 check_clock()
                 self._tell_members(made)
-            self.hear(event)
+                if using.setdefault(event.process, thread) != thread:
+                    raise UsageError(SHARED)
+            try:
+                self.hear(event)
+            except UsageError:
+                using.pop(event.process, None)
+                raise
             if event.type is users.EventType.INFO:
                 made.process = next(self._processes)
+            if event.type is not users.EventType.INVOKE:
+                using.pop(event.process, None)
 
         made = Client(
             addresses,

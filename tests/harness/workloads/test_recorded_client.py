@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 from dkv_harness.errors import UsageError
 from dkv_harness.history.events import Event, EventType
@@ -106,3 +108,17 @@ def test_a_recorded_client_spreads_reads_over_all_nodes_even_if_one_node_asks_fo
     nodes = make(Recording(), ["host:1", "host:2", "host:3"], 5)._session.nodes
     nodes.hear_invitation("host:1", {"x-dkv-read-here": "1"}, 0.0)
     assert len({nodes.choose(0.0, at_leader=False, may_be_invited=True) for _ in range(3)}) == 3
+
+
+def test_threads_may_use_a_recorded_client_in_turn_but_not_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("dkv_harness.workloads.recorded_client.Client", lambda *_, history, **__: history)
+    here = Recording()
+    hear = here.client([], 1)
+    invoke, ok = (Told(0, each, "get", "k", None, 1.0) for each in (Type.INVOKE, Type.OK))
+    with ThreadPoolExecutor(1) as other:
+        hear(invoke)
+        with pytest.raises(UsageError, match="in each thread"):
+            other.submit(hear, invoke).result()
+        hear(ok)
+        other.submit(hear, invoke).result()
+    assert [event.type for event in here.events] == ["invoke", "ok", "invoke"]

@@ -59,7 +59,7 @@ def test_a_killed_or_paused_node_is_not_shown_as_leader_because_of_an_outdated_p
         cluster.harmed = lambda: [harmed]
         assert next_noted() == [harmed]
         cluster.harmed = list
-        assert next_noted() == []
+        assert next_noted() == ([] if state == "paused" else [Condition.of("n1", STARTING)])
         polls.put(Poll([leads]))  # This poll may have begun before the fault.
         polls.put(Poll([leads]))
         assert any(next_noted() == [leads] for _ in range(100))

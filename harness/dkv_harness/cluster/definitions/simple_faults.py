@@ -76,6 +76,8 @@ class SimpleFault(Definition):
         if self.quantity is None:
             return {self.field: True}
         ((keyword, value),) = given.items()
+        if isinstance(value, str | list | tuple):
+            raise TypeError(f"{keyword} must be a number ({self.quantity.allowed}), and not {value!r}")
         if not self.quantity.allows(value):
             raise UsageError(f"{keyword} must be {self.quantity.allowed}, not {value:g}")
         return {self.field: value}

@@ -49,14 +49,16 @@ def conditions(cluster: UnderLoad, timeline: Timeline, users: Callable[[], int],
     it would show a pause only after the pause had affected requests. So a fast poll reads the states of the processes,
     and is recorded together with the latest slow poll.
 
-    The slow poll's result may be outdated, which is corrected in two ways. First, its leader is not shown as leader if
+    The slow poll's result may be outdated, which is corrected in three ways. First, its leader is not shown as leader if
     that node was killed or paused after the poll began, even if it is running again. Second, while any process is
     paused, stopping or dead, the nodes that the slow poll found stopped or starting are queried again. Otherwise a
-    rolling restart would seem to have two nodes down: the one that has just recovered, and the next one.
+    rolling restart would seem to have two nodes down: the one that has just recovered, and the next one. Third, a
+    killed node that runs again counts as starting until a newer poll has seen it.
     """
     poll = Poll(())
     poll_began_s = noted_s = time.monotonic()
     harmed_s: dict[str, float] = {}
+    down_s: dict[str, float] = {}
     ended: set[Condition] = set()
     noting = Semaphore()  # ``note`` waits for answers, and an older result must not be recorded after a newer one.
 
@@ -65,11 +67,14 @@ def conditions(cluster: UnderLoad, timeline: Timeline, users: Callable[[], int],
         harmed = cluster.harmed()
         noted_s = time.monotonic()
         harmed_s.update({each.node: noted_s for each in harmed})
+        down_s.update({each.node: noted_s for each in harmed if each.state in (State.KILLED, State.DEAD)})
+        restarted = [Condition.of(node, STARTING) for node, at_s in down_s.items() if poll_began_s <= at_s < noted_s]
+        found = [*dict.fromkeys([*poll.conditions, *restarted])]
         if harmed:
-            absent = [each for each in poll.conditions if each.state in (STARTING, State.STOPPED)]
+            absent = [each for each in found if each.state in (STARTING, State.STOPPED)]
             ended.update([each for each in absent if each not in ended and cluster.answers(each.node)])
         outdated = ended | {Condition.of(node, LEADS) for node, at_s in harmed_s.items() if at_s >= poll_began_s}
-        polled = [each for each in poll.conditions if each not in outdated]
+        polled = [each for each in found if each not in outdated]
         now_s = CLOCK.now_s()
         timeline.note_poll(now_s, [*polled, *harmed], users(), poll.voters)
         timeline.note_cluster(now_s, poll.nodes, poll.headline)
