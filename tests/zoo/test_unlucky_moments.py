@@ -1,4 +1,4 @@
-"""Each mutant of ``unlucky_moments`` is found by the check that is named for it: a trial of ``replies``, or a test.
+"""Three mutants of ``unlucky_moments`` are each found by one trial of the workload ``replies``.
 
 Some mutants of the clients show that the other judges of ``replies`` can fail too. A slow machine makes a trial
 inconclusive or moves its reply, and the test then runs it again.
@@ -12,7 +12,7 @@ import math
 import shlex
 import sys
 import time
-from contextlib import AsyncExitStack, closing
+from contextlib import AsyncExitStack
 from pathlib import Path
 
 import pytest
@@ -23,14 +23,7 @@ from dkv_harness.workloads.owners.model.promises import Promise, ServicePromise
 from dkv_harness.workloads.owners.replies.workload import Replies
 from dkv_harness.workloads.side_client import RunContext
 
-from dkv.client import AsyncClient
 from dkv.client.locking.locks import Tenure
-from tests.dkv.api import test_next_leader
-from tests.dkv.api.conftest import start_edge  # noqa: F401 - a fixture
-from tests.dkv.client import test_standbys
-from tests.dkv.client.streaming import ManualNodes, driver
-from tests.sim.shards import test_outage_stories
-from tests.sim.shards.rules import Broken
 from tests.zoo.clients import CLIENTS
 from tests.zoo.mutant import Mutant, edit
 from tests.zoo.unlucky_moments import UNLUCKY_MOMENTS
@@ -107,27 +100,3 @@ def test_a_trial_finds_its_mutant(name, system):
 def test_a_run_whose_trials_are_all_inconclusive_is_undecided(system):
     check = asyncio.run(check_of(system, "Client/set/99/cut"))
     assert (check.validity, check.detail) == (Validity.UNKNOWN, {"planned": 1, "tried": 1, "conclusive": 0})
-
-
-@pytest.mark.asyncio
-async def test_a_change_of_leader_finds_the_elected_forwarder_that_drops_its_id(start_edge):  # noqa: F811
-    test = test_next_leader.test_a_forwarded_write_is_applied_once_whoever_is_elected
-    with UNLUCKY_MOMENTS["elected-forwarder-drops-id"].applied(), pytest.raises(AssertionError, match="'2'"):
-        await test(start_edge, "forwarder", True, "increment")
-
-
-def test_an_outage_at_each_step_finds_the_settlement_without_all_votes():
-    test = test_outage_stories.test_a_write_is_atomic_at_whichever_step_a_group_fails
-    with UNLUCKY_MOMENTS["settles-without-all-votes"].applied(), pytest.raises(Broken):
-        test(3, False, False)
-
-
-def test_a_broken_stream_finds_the_quiet_watch_that_keeps_its_old_cursor():
-    test = test_standbys.test_a_quiet_watch_resumes_at_its_last_heartbeat
-    with (
-        UNLUCKY_MOMENTS["quiet-watch-keeps-old-cursor"].applied(),
-        closing(ManualNodes(3)) as nodes,
-        driver(AsyncClient, nodes.addresses) as made,
-        pytest.raises(AssertionError, match="from=t1"),
-    ):
-        test(test_standbys.Scene(nodes, made), "closed", True)

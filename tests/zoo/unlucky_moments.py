@@ -1,7 +1,7 @@
 """Six mutants that act only if a fault comes at one particular moment, which random faults seldom hit.
 
 A model wrote them from the manual, the source and public reports of similar bugs. The comment above each names its
-promise and the report. ``test_unlucky_moments.py`` names the check that finds each, and shows that it does.
+promise, the report, and the check that finds it. ``test_unlucky_moments.py`` has the trials of ``replies``.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from tests.zoo.effects import before, recording
 
 _IN_NODE = (
     # http-api.md, Redirects and forwarding: a forwarded write is applied once. Like databendlabs/openraft#2095.
+    # Found by tests/dkv/api/test_next_leader.py.
     recording(
         "elected-forwarder-drops-id",
         "A node that is elected while it forwards a write retries it without its id: the write is applied twice.",
@@ -28,6 +29,7 @@ _IN_NODE = (
         ),
     ),
     # http-api.md, Locks: each grant has its own, greater fencing token. Like etcd-io/etcd#11456.
+    # Found by the workload replies.
     recording(
         "retry-gets-successors-grant",
         "A retried request for a lock that has expired since is answered with the next holder's grant: two hold it.",
@@ -45,6 +47,7 @@ _IN_NODE = (
         ),
     ),
     # sharding.md, What clients see: a transaction across groups is atomic. Like pingcap/tidb#69832.
+    # Found by tests/sim/shards/test_outage_stories.py.
     recording(
         "settles-without-all-votes",
         "An abandoned transaction is committed by the groups that answer, although one never voted: half is applied.",
@@ -56,6 +59,7 @@ _IN_NODE = (
 
 _IN_CLIENTS = (
     # python-client.md, Use asyncio: tasks may share a client. Like redis/redis-py#2624.
+    # Found by the workload replies.
     recording(
         "late-reply-goes-to-next-call",
         "A shared connection forgets a call that has timed out: its late reply is returned by the next call.",
@@ -65,6 +69,7 @@ _IN_CLIENTS = (
         before("is_late = True", "if ACTS('*'): exchanges.remove(exchange)", depth=4),
     ),
     # python-client.md, Watches: a watch raises Compacted only if changes were missed. Like etcd-io/jetcd#437.
+    # Found by tests/dkv/client/test_standbys.py.
     recording(
         "quiet-watch-keeps-old-cursor",
         "An async watch ignores the cursors of heartbeats: after other keys' changes it cannot resume.",
@@ -77,6 +82,7 @@ _IN_CLIENTS = (
         ),
     ),
     # python-client.md, Mirrors: a snapshot holds whole batches. Like kragniz/python-etcd3#729.
+    # Found by the workload replies.
     recording(
         "mirror-resumes-inside-batch",
         "A mirror whose stream breaks inside a batch resumes there: it never gets the first part of the batch.",

@@ -7,6 +7,7 @@ from dkv.errors import LeaderHint, LeadershipLost
 from dkv.kv import features
 from tests.dkv.api.followers import follow, linked_edges, marking
 from tests.dkv.api.raw_requests import command
+from tests.zoo.unlucky_moments import UNLUCKY_MOMENTS
 
 pytestmark = pytest.mark.asyncio
 
@@ -48,3 +49,9 @@ async def test_a_forwarded_write_is_applied_once_whoever_is_elected(start_edge, 
         answer = await forwarder.ask("POST", f"{path}?forward=1", body)
         assert (answer.status, successor.store.machine.get("n").value) == (200, wanted)
         assert len(successor.store.writes) > writes_at_election[0], "the new leader did not get the write"
+
+
+@pytest.mark.plain
+async def test_an_elected_forwarder_that_drops_the_id_is_found(start_edge):
+    with UNLUCKY_MOMENTS["elected-forwarder-drops-id"].applied(), pytest.raises(AssertionError, match="'2'"):
+        await test_a_forwarded_write_is_applied_once_whoever_is_elected(start_edge, "forwarder", True, "increment")

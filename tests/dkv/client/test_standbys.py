@@ -14,6 +14,7 @@ from dkv.client import AsyncClient, Client
 from dkv.client.watches import failover
 from tests.dkv.client.streaming import PATIENCE_S, Asked, Driver, ManualNodes, driver, event
 from tests.system.processes import eventually
+from tests.zoo.unlucky_moments import UNLUCKY_MOMENTS
 
 FAST_PINGS = "X-DKV-Ping: 0.02"
 SLOW_PINGS = "X-DKV-Ping: 60"
@@ -141,3 +142,10 @@ def test_closing_a_watch_also_closes_the_connection_opened_for_failover(scene: S
     standby = scene.nodes.next()
     scene.driver.leave(scene.watch)
     standby.wait_closed()
+
+
+@pytest.mark.plain
+@pytest.mark.parametrize("scene", [AsyncClient], indirect=True)
+def test_a_quiet_watch_that_keeps_its_old_cursor_is_found(scene: Scene) -> None:
+    with UNLUCKY_MOMENTS["quiet-watch-keeps-old-cursor"].applied(), pytest.raises(AssertionError, match="from=t1"):
+        test_a_quiet_watch_resumes_at_its_last_heartbeat(scene, "closed", True)

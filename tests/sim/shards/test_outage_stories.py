@@ -15,8 +15,10 @@ from dkv.kv.transactions import Transaction
 from dkv.protocol.levels import Level
 from dkv.sharding import reconciler
 from tests.sim.shards.model import Request
+from tests.sim.shards.rules import Broken
 from tests.sim.shards.stories import FIRST, SECOND, story
 from tests.sim.shards.world import World
+from tests.zoo.unlucky_moments import UNLUCKY_MOMENTS
 
 pytestmark = pytest.mark.plain
 
@@ -76,3 +78,8 @@ def test_a_write_is_atomic_at_whichever_step_a_group_fails(group: int, with_coor
     while None not in outcomes and len(outcomes) < STEPS_MAX:
         outcomes.append(outcome_of_failure(group, len(outcomes), with_coordinator=with_coordinator, is_batch=is_batch))
     assert set(outcomes) == {False, True, None}
+
+
+def test_a_settlement_without_all_votes_is_found() -> None:
+    with UNLUCKY_MOMENTS["settles-without-all-votes"].applied(), pytest.raises(Broken):
+        test_a_write_is_atomic_at_whichever_step_a_group_fails(3, False, False)

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from dkv_harness.faults.plan.plan import TRIAL, Plan
 from dkv_harness.faults.plan.workloads import REPLIES
-from dkv_harness.history.records import Check, Validity
+from dkv_harness.history.records import Check, Validity, declare_check
 from dkv_harness.report.summary import replay_command
 from dkv_harness.runtime import linux
 from dkv_harness.systems.supervised.dkv import DkvSystem
@@ -41,7 +41,7 @@ CLEAN_TRIES = 3
 class Replies(Scripted):
     """The workload ``replies``. ``Bench`` explains ``has_had_faults``, and ``folder`` is the run's directory."""
 
-    name = REPLIES.check
+    name = declare_check(REPLIES.check, "both Python clients behave as the manual says, whichever reply fails")
     prefix = PREFIX
 
     def __init__(
