@@ -42,8 +42,9 @@ def test_the_text_report_has_all_sections_the_replay_command_and_the_fault_count
     found = told(runs / "violation")
     headings = [line.split(" AT ")[0] for line in found.splitlines() if line.isupper() and not line.startswith(" ")]
     assert headings == [
-        "VIOLATION", "RUN", "TO RUN AGAIN", "COUNTS", "ASSUMPTIONS THAT DID NOT HOLD", "SUB-HISTORY OF LINEARIZABILITY",
-        "OPERATIONS RELATED TO LINEARIZABILITY", "LAST FAULTS BEFORE THE VIOLATION", "CHECKS", "FAULTS", "LATENCY",
+        "VIOLATION", "WHAT HAPPENED", "RUN", "TO RUN AGAIN", "COUNTS", "ASSUMPTIONS THAT DID NOT HOLD",
+        "SUB-HISTORY OF LINEARIZABILITY", "OPERATIONS RELATED TO LINEARIZABILITY", "CHECKS",
+        "LAST FAULTS BEFORE THE VIOLATION", "FAULTS", "LATENCY",
     ]  # fmt: skip
     assert f"dkv-harness chaos --replay {runs / 'violation'} --reruns 10" in found
     assert "original command: dkv-harness chaos --nodes 5 --time 30 --seed 42" in found

@@ -1,11 +1,12 @@
 """A ``KvUser`` of one's own sends what a service sends, through each client."""
 
 import json
+import sys
 
 import pytest
 
 from dkv.client import Client
-from tests.system.load_tests.test_locust_users import locust
+from tests.system.locust_command import run
 from tests.system.processes import PATIENCE_S, Start
 
 pytestmark = pytest.mark.slow
@@ -36,8 +37,7 @@ def test_a_user_sends_ttls_conditions_counters_and_names_and_gets_their_results(
     address = start("n1").ready["rest"]
     (tmp_path / "service.py").write_text(SERVICE)
     flags = ["--headless", "-u", "1", "--dkv-client", client, "--dkv-timeout", str(PATIENCE_S), "--host", address]
-    with locust("-f", str(tmp_path / "service.py"), *flags, "--dkv-out", str(tmp_path / "kept")) as run:
-        out, _ = run.communicate(timeout=2 * PATIENCE_S)
+    _, out = run(tmp_path, sys.executable, "-m", "locust", "-f", "service.py", *flags, "--dkv-out", "kept")
     assert json.loads((tmp_path / "seen.json").read_text()) == [None, True, "z", None, 2, 3, None, None], out
     with Client([address], PATIENCE_S) as reader:
         assert reader.get_row("a b/1", meta=True).ttl > 0

@@ -49,11 +49,12 @@ def conditions(cluster: UnderLoad, timeline: Timeline, users: Callable[[], int],
     it would show a pause only after the pause had affected requests. So a fast poll reads the states of the processes,
     and is recorded together with the latest slow poll.
 
-    The slow poll's result may be outdated, which is corrected in three ways. First, its leader is not shown as leader if
-    that node was killed or paused after the poll began, even if it is running again. Second, while any process is
-    paused, stopping or dead, the nodes that the slow poll found stopped or starting are queried again. Otherwise a
-    rolling restart would seem to have two nodes down: the one that has just recovered, and the next one. Third, a
-    killed node that runs again counts as starting until a newer poll has seen it.
+    The slow poll's result may be outdated, which is corrected in three ways:
+
+    - Its leader is not shown as leader if that node was killed or paused after the poll began, even if it runs again.
+    - While any process is paused, stopping or dead, the nodes that it found stopped or starting are queried again.
+      Otherwise a rolling restart would seem to have two nodes down: the one that has just recovered, and the next one.
+    - A killed node that runs again counts as starting until a newer poll has seen it.
     """
     poll = Poll(())
     poll_began_s = noted_s = time.monotonic()

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-import os
 import re
 import threading
 import time
@@ -23,6 +22,7 @@ from typing import Any
 
 from dkv.client import AsyncClient, Client, DkvError, Set, locks
 from dkv.client.waits import is_outage
+from dkv.runtime import linux
 from dkv_harness.cluster.applications.faults import Fault
 from dkv_harness.cluster.applications.links import Links
 from dkv_harness.cluster.definitions.application_faults import (
@@ -462,7 +462,7 @@ def _save_probe(path: Path) -> bool:
     try:
         with path.open("wb", buffering=0) as file:
             file.write(b"probe")
-            os.fsync(file.fileno())
+            linux.sync(file.fileno())
     except OSError:
         return False
     return True
