@@ -9,7 +9,7 @@ from contextlib import suppress
 
 import pytest
 
-from dkv.client import AsyncClient, BadArgument, CasMismatch, Client, DkvError
+from dkv.client import AsyncClient, BadArgument, CasMismatch, Client, DkvError, NoLeader, UnknownOutcome
 from dkv.client.locking.ephemeral import Registration
 from dkv.client.locking.locks import drive
 from tests.dkv.client.cancelling import cancel, finish_cleanups
@@ -72,6 +72,33 @@ def test_an_overlapping_update_and_renewal_do_not_mark_the_ephemeral_key_as_lost
         key.owner = key.value = None
         run("renewing")
         assert key.value == "last"
+
+
+@pytest.mark.parametrize(
+    ("renewal", "raised", "value"),
+    [("none", NoLeader, "v"), ("refused", NoLeader, "v"), ("open", UnknownOutcome, "w"), ("done", UnknownOutcome, "w")],
+)
+def test_a_refused_update_is_unknown_if_a_renewal_may_have_applied_the_same_write(renewal, raised, value):
+    """A renewal first sends any pending write, even while the program's own call for that write is still open."""
+
+    def refuse(call, timeout_s):
+        raise NoLeader("None.")
+
+    def refuse_after_renewal(call, timeout_s):
+        if renewal == "open":
+            key.run(*next(renewing))
+        elif renewal != "none":
+            with suppress(NoLeader):
+                drive(renewing, refuse if renewal == "refused" else key.run)
+        refuse(call, timeout_s)
+
+    key, registration = Key(random.Random(0)), Registration("k", "v", 10.0)
+    drive(registration.registering(5.0), key.run)
+    renewing = registration.renewing()
+    with pytest.raises(raised):
+        drive(registration.changing("w", 5.0), refuse_after_renewal)
+    drive(registration.renewing(), key.run)
+    assert (key.value, registration.is_lost) == (value, False)
 
 
 @pytest.mark.parametrize(
