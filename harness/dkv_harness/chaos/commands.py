@@ -22,6 +22,7 @@ import msgspec
 
 from dkv.errors import NodeExit
 from dkv.notation import counted
+from dkv.runtime.memory import memory_bytes
 from dkv_harness.chaos import budget, offers, origin, seeds
 from dkv_harness.chaos.backups import backups_for
 from dkv_harness.chaos.coverage import Coverage, Scope
@@ -55,10 +56,10 @@ from dkv_harness.faults.disk import mounts
 from dkv_harness.faults.injectors.network_kernel import KernelNetwork, enter_namespace, is_inside, obstacle
 from dkv_harness.faults.plan.dealing import LOW_RATE, Deal, Dealer, Focus, Size
 from dkv_harness.faults.plan.drawing import draw
-from dkv_harness.faults.plan.operations import clients_for
-from dkv_harness.faults.plan.plan import Pair, Plan, with_clients, with_episodes, with_steps
+from dkv_harness.faults.plan.operations import check_memory, clients_for
+from dkv_harness.faults.plan.plan import Pair, Plan, until, with_clients, with_episodes, with_steps, with_trial
 from dkv_harness.faults.plan.step_drawing import draw_episodes, interruptions
-from dkv_harness.faults.plan.workloads import CLIENT, REGISTER, SERVICE, WORKLOADS, Calls
+from dkv_harness.faults.plan.workloads import CLIENT, REGISTER, REPLIES, SERVICE, WORKLOADS, Calls
 from dkv_harness.history.records import Validity
 from dkv_harness.interfaces import Ability
 from dkv_harness.report.summary import replay_command
@@ -66,6 +67,8 @@ from dkv_harness.runtime.masking import MASK
 from dkv_harness.runtime.terminal import clean
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Adapter
+from dkv_harness.workloads.owners.replies.programs import PROGRAMS
+from dkv_harness.workloads.owners.replies.trials import Trial
 
 NODES = 5
 EPISODE_NODES = 3
@@ -74,6 +77,8 @@ EPISODE_NODES = 3
 The cluster is small, because additional healthy nodes could hide a bug in one node.
 """
 SHRINK_RERUNS = 2
+TRIAL_S = 3.0
+"""How long the load lasts with ``--trial``. The run then waits for the trial to end."""
 SEEDS = 2**31
 BUDGET_SEEDS = 10**6
 """The upper bound of the random seed of ``--budget``.
@@ -117,6 +122,9 @@ def chaos(*, as_json: bool, began_s: float, **options: Any) -> int:
             return _spend(options, out, setting, began_s)
         if options["replay"]:
             pair = _load_earlier_plan(options["replay"], setting)
+            if options["trial"] is not None:
+                pair = _for_trial(pair, options["trial"])
+                setting = replace(setting, backups=0)
         else:
             pair = _drawn(options, setting)
             seeds.warn_of(_scope(options, setting).unavailable)
@@ -235,6 +243,14 @@ def _load_earlier_plan(run: Path, setting: Setting) -> Pair:
     return pair
 
 
+def _for_trial(pair: Pair, name: str) -> Pair:
+    """Return a short plan that runs only the trial ``name``. Raises UsageError if the plan has no such trial."""
+    plan, operations = until(pair, TRIAL_S)
+    if not plan.has(REPLIES):
+        raise UsageError(f"--trial is for a run of the workload {REPLIES.name}, not of {plan.workload}: leave it out")
+    return with_trial(plan, Trial.named(name, PROGRAMS).name), operations
+
+
 def _means(system: str, setting: Setting) -> Means:
     return means_of(system, None if setting.kernel else obstacle() or "`--network hook` was given")
 
@@ -351,6 +367,7 @@ def _draw(options: dict[str, Any], workload: str, settings: Mapping[str, int | s
     system = options["system"]
     adapter = None if system == "dkv" else registry.find(system)
     usual = adapter.fault_settings if adapter else settings or {}
+    check_memory(more["rate"], more["duration_s"], memory_bytes())
     return draw(
         workload=workload,
         system=system,

@@ -14,9 +14,12 @@ from operator import attrgetter
 from dkv.client import Change, ChangedValue
 from dkv.notation import counted
 from dkv_harness.history.events import EventType
-from dkv_harness.history.records import Check, Validity
+from dkv_harness.history.records import Check, Validity, declare_check
 
-NAME = "key history"
+NAME = declare_check(
+    "key history",
+    "each applied write of a kept key has exactly one version, and a key's versions lead to its value without a gap",
+)
 
 
 @dataclass(slots=True)

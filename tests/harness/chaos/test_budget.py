@@ -90,7 +90,8 @@ class Machine:
         faults = {kind: int(kind != self.idle_kind) for kind in plan.kinds}
         covered = {"workloads": dict.fromkeys(plan.workloads, 1), "faults": faults, "promises": {"kept": 2, "idle": 0}}
         slow = Assumption(name="minimum rate", held=False, sentence="only 3 a second")
-        verdict = checks.verdict(self.found(len(self.plans)), [slow], {"ok": 9, "elapsed_s": 1, "covered": covered})
+        statistics = {"ok": 9, "elapsed_s": plan.duration_s, "covered": covered}
+        verdict = checks.verdict(self.found(len(self.plans)), [slow], statistics)
         recorded = {name: getattr(setting, name) for name in ("cluster", "network", "backups", "fingerprint")}
         files = RunFiles(path, replace(MANIFEST, command=shlex.join(sys.argv), **recorded), *pair)
         node = Node("n1", "", "", commands=(("./store", str(files.cluster / "cluster.json")),))
@@ -146,7 +147,7 @@ def test_a_ten_minute_budget_covers_every_workload_and_varies_the_clusters(machi
     assert machine.chaos(f"--budget 10m --seed {seed}").exit_code == 0
     assert 560 < machine.now_s <= 600
     assert set(machine.kinds) <= POSSIBLE_KINDS
-    assert 1 / 3 < sum(plan.duration_s + 6 for plan in machine.plans if plan.episodes) / machine.now_s <= 0.5
+    assert 1 / 4 < sum(plan.duration_s + 6 for plan in machine.plans if plan.episodes) / machine.now_s <= 0.5
     assert max(count for kind, count in machine.kinds.items() if kind != "move-slots") <= 5
     assert {name for plan in machine.plans for name in plan.workloads} == set(WORKLOADS)
     assert {plan.nodes for plan in machine.plans} == {3, 4, 5}
@@ -173,6 +174,20 @@ def test_services_get_a_fifth_of_a_budget_at_most_with_few_faults_and_both_lengt
     assert sum(plan.duration_s + 6 for plan in plans) <= 600 / 5
     assert all(len(plan.faults) == 2 and set(plan.kinds) <= {"kill", "pause", "isolate-leader"} for plan in plans)
     assert [HISTORY_CHANGES in settings_of(plans[1], command) for command in (None, "old")] == [True, False]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("overhead_s", [6.0, 15.0])
+def test_a_ten_minute_budget_has_one_whole_run_that_fails_replies_and_no_nodes(machine: Machine, overhead_s) -> None:
+    machine.overhead_s = lambda _: overhead_s
+    machine.chaos("--budget 10m --seed 1")
+    plans = [plan for plan in machine.plans if "replies" in plan.workloads]
+    assert [(plan.duration_s, plan.faults) for plan in plans] == [(47, ())]
+
+
+def test_a_budget_for_the_replies_workload_runs_nothing_else(machine: Machine) -> None:
+    machine.chaos("--budget 2m --seed 1 --workload replies")
+    assert {plan.workloads for plan in machine.plans} == {("replies",)}
 
 
 def test_a_budget_for_the_service_workload_runs_nothing_else(machine: Machine) -> None:
@@ -305,6 +320,37 @@ def test_a_workload_that_never_gets_an_answer_leaves_the_overall_result_undecide
     unanswered = Check(name=pipelines.NAME, validity=Validity.UNKNOWN, sentence="no pipeline was answered")
     machine.found = lambda _: [unanswered] if "pipeline" in machine.plans[-1].workloads else []
     assert machine.chaos("--budget 4m --seed 1 --groups 1").exit_code == 2
+
+
+@pytest.mark.parametrize(
+    ("options", "idle_runs", "code"),
+    [
+        ("--budget 3m --workload service", 2, 0),
+        ("--budget 3m --workload service", 99, 2),
+        ("--budget 1m --workload service --time 5", 99, 2),
+        ("--budget 12m --groups 1", 99, 2),
+        ("--budget 5m --groups 1 --time 5", 99, 0),
+    ],
+)
+def test_a_budget_is_undecided_only_if_no_service_checked_a_promise_although_it_had_the_time(
+    machine: Machine, options: str, idle_runs: int, code: int
+) -> None:
+    idle = Check(name="services", validity=Validity.UNKNOWN, sentence="no promise was checked")
+
+    def found(_: int) -> list[Check]:
+        runs = sum("service" in plan.workloads for plan in machine.plans)
+        return [idle] if "service" in machine.plans[-1].workloads and runs <= idle_runs else []
+
+    machine.found = found
+    assert machine.chaos(f"{options} --seed 1").exit_code == code
+    assert "services: no promise was checked" in machine.summary
+
+
+def test_a_plan_that_cannot_fit_into_memory_is_refused(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(commands, "memory_bytes", lambda: 2**30)
+    refused = machine.chaos("--time 24h --rate 300 --faults none")
+    assert (refused.exit_code, machine.plans) == (64, [])
+    assert "25,920,000 operations" in refused.output
 
 
 def test_the_cluster_size_is_raised_to_the_minimum_that_a_requested_fault_needs(machine: Machine) -> None:
@@ -513,3 +559,17 @@ def test_the_time_budget_includes_the_time_spent_before_entering_the_network_nam
     machine.overhead_s = lambda _: 1e6
     CliRunner().invoke(chaos, ["--budget", "1m"], env=inherited)
     assert 50 < machine.now_s <= 60
+
+
+@pytest.mark.parametrize(
+    ("workload", "trial", "refusal"),
+    [
+        ("register", "Client/set", "--trial is for a run of the workload replies"),
+        ("replies", "x", "no trial is called"),
+    ],
+)
+def test_a_trial_is_repeated_only_from_a_run_that_has_it(machine: Machine, workload, trial, refusal) -> None:
+    assert "give that run's directory to --replay" in machine.chaos(f"--workload {workload} --trial {trial}").output
+    machine.chaos(f"--workload {workload} --faults none --seeds 1")
+    refused = machine.chaos(f"--replay runs/seed-1 --trial {trial}")
+    assert (refused.exit_code, refusal in refused.output, len(machine.plans)) == (64, True, 1)

@@ -76,6 +76,8 @@ class SimpleFault(Definition):
         if self.quantity is None:
             return {self.field: True}
         ((keyword, value),) = given.items()
+        if isinstance(value, str | list | tuple):
+            raise TypeError(f"{keyword} must be a number ({self.quantity.allowed}), and not {value!r}")
         if not self.quantity.allows(value):
             raise UsageError(f"{keyword} must be {self.quantity.allowed}, not {value:g}")
         return {self.field: value}
@@ -117,7 +119,7 @@ SLOW_CPU = SimpleFault(
     "Let the selected nodes run for only a share of every 100 ms. 100% or `heal` ends it.",
     Ability.PROCESS,
     alias="throttle",
-    ended_by=("heal", "resume", "kill", "stop"),
+    ended_by=("heal", "resume", "restart", "roll", "kill", "stop"),
     part=Part.CPU,
     field="share",
     quantity=arguments.SHARE,
