@@ -33,6 +33,7 @@ from dkv.client import AsyncClient, Client
 from dkv.client.mirrors import followers
 from dkv.client.watches import watching
 from tests.zoo.clients import BREAKS, CLIENTS
+from tests.zoo.trials import TRIALS
 
 TRIES = 5
 HISTORY_CHANGES = 300
@@ -48,6 +49,11 @@ def phases(*calls, kind=AsyncClient, history_changes=None):
                 await call(service)
 
     return steps
+
+
+async def hold_and_release(service):
+    async with service._holding(is_election=True):
+        pass
 
 
 OUTAGE = partial(Service.outage_after, fault=SLOW)
@@ -68,13 +74,10 @@ SCRIPTS = {
     "cache-is-not-read": phases(OUTAGE, kind=Client),
     "mirror-without-trouble": phases(OUTAGE),
     "mirror-keeps-trouble": phases(OUTAGE, Service.recover, kind=Client),
-    "campaign-drops-label": phases(Service.release_in_peace),
     "on-lost-waits-for-the-cluster": phases(OUTAGE, kind=Client),
     "loss-is-not-raised": phases(OUTAGE),
-    "release-counts-as-loss": phases(Service.release_in_peace, kind=Client),
-    "release-is-not-sent": phases(Service.release_in_peace),
+    "release-counts-as-loss": phases(hold_and_release, kind=Client),
     "key-returns-with-first-value": phases(OUTAGE, Service.recover, kind=Client),
-    "key-is-not-deleted": phases(Service.unregister, kind=Client),
     "key-without-trouble": phases(OUTAGE),
     "key-keeps-trouble": phases(OUTAGE, Service.recover),
 }
@@ -100,9 +103,9 @@ async def violations(system, steps, prefix):
     return found
 
 
-def test_each_promise_about_the_clients_has_a_mutant_and_each_mutant_a_script():
+def test_each_promise_about_the_clients_has_a_mutant_and_each_mutant_a_script_or_a_trial():
     assert set(BREAKS.values()) == {*ServicePromise, *CLIENT_PROMISES}
-    assert set(SCRIPTS) == set(CLIENTS) - {"never-renews"}
+    assert set(CLIENTS) - {*SCRIPTS, *TRIALS} == {"never-renews"}
 
 
 @pytest.fixture(scope="module")

@@ -14,7 +14,6 @@ from dkv.client import DkvError, locks
 from dkv_harness.workloads.owners.model.promises import Promise, ServicePromise
 from dkv_harness.workloads.owners.replies import judges
 from dkv_harness.workloads.owners.replies.bench import ROUND_S, SETTLE_S, WAIT_S, Bench
-from dkv_harness.workloads.owners.service.script import RELEASE_S
 
 LOCK_TTL_S = 2.0
 KEY_TTL_S = 4.0
@@ -23,6 +22,8 @@ RIVAL_TTL_S = 10.0
 RIVAL_HOLDS_S = 0.4
 REPLY_S = 0.1
 """The time in which a client reads a late reply, and the tolerance for a TTL that a node reports."""
+RELEASE_S = 1.0
+"""A block that is left this fast has not given up its release, which it does after 2 s."""
 HELD_SHARE = 0.5
 """A clean trial stays in its block for this share of the TTL, which includes one renewal."""
 CLIENT = "the client"

@@ -51,8 +51,6 @@ FAILOVER_S = 6.0
 """How long the cut of a node waits for the mirror to move. It needs about 2 s."""
 PINGS_SINCE = (0, 17)
 """The first version of dkv whose nodes ping their watchers."""
-RELEASE_S = 1.0
-"""A block that is left this fast has not given up its release, which it does after 2 s."""
 STALLED_S = 1.0
 """If no step was written for this long, the watch and the mirror may have had nothing to catch up with."""
 FILLER_KEYS = 100
@@ -66,7 +64,6 @@ class Grant:
     """A lock or an election that the service holds. ``told`` is set by its ``on_lost``."""
 
     name: str
-    token: int
     hold: Hold
     told: threading.Event
 
@@ -96,10 +93,8 @@ async def serve(stage: Stage, script: Script) -> None:
         for fault in faults:
             await service.release_during(fault)
             await service.catch_up()
-        await service.release_in_peace()
         await service.outage_after(last)
         await service.recover()
-        await service.unregister()
 
 
 class Service:
@@ -119,7 +114,6 @@ class Service:
         self._key = script.prefix + "registration"
         self._values = 0
         self._locks = 0
-        self._registered = AsyncExitStack()
         self._ephemeral: Any = None
         self._stored: object = None
         """The ephemeral key's value at the last round of ``_is_served``."""
@@ -132,9 +126,9 @@ class Service:
         with TemporaryDirectory(prefix="dkv-service-") as folder:
             async with script.cast.proxied(stage.kind, node) as (client, links):
                 service = cls(stage, script, client, links, node, Path(folder, "cache"))
-                async with service._registered, service._followers.following():
+                async with AsyncExitStack() as registered, service._followers.following():
                     key = client.entered(client.api.ephemeral(service._key, "0", ttl=TTL_S))
-                    service._ephemeral = await service._registered.enter_async_context(key)
+                    service._ephemeral = await registered.enter_async_context(key)
                     try:
                         yield service
                     finally:
@@ -169,21 +163,6 @@ class Service:
             ServicePromise.MIRROR_CATCHES_UP, lambda: followers.shown.step >= step, f"a mirror lacked step {step}"
         )
         await followers.ensure_watch()
-
-    async def release_in_peace(self) -> None:
-        """Check that leaving a block frees its lock, and that ``leader`` names the holder of an election."""
-        script = self._script
-        rival = self._rival
-        async with self._holding(is_election=True) as grant:
-            leader = await self._client.call(script.session, self._client.api.election(grant.name).leader)
-            if self._are_clocks_right() and grant.hold.held.is_held:
-                found = leader and (leader.label, leader.token)
-                script.expect(ServicePromise.LEADER, f"the leader of {grant.name!r}", found, (LABEL, grant.token))
-            is_calm = self._timing_release()
-        holder = (await rival.call(script.session, rival.api.lock_state, grant.name)).holder
-        if is_calm() and locks.now() < grant.hold.safe_until:  # Later on, it would have expired anyway.
-            is_free = holder is None or holder.token != grant.token
-            script.expect_that(ServicePromise.LOCK_FREED, is_free, f"{grant.name!r} is still held after its block")
 
     async def outage_after(self, fault: ApplicationFault) -> None:
         """Let ``fault`` turn into a cut of all links, which lasts until the service has noticed everything."""
@@ -222,15 +201,6 @@ class Service:
             sentence = "a watch kept its trouble"
             await self._expect_of_watch(ServicePromise.WATCH_RECOVERS, lambda watch: watch.trouble is None, sentence)
 
-    async def unregister(self) -> None:
-        """Check that leaving the ephemeral key's block deletes the key."""
-        is_calm = self._timing_release()
-        await self._change_value()  # This restarts the TTL, so that no expiry can do the deletion's work.
-        await self._registered.aclose()
-        value = await self._read_key()
-        if is_calm():
-            self._script.expect(ServicePromise.KEY_DELETED, f"{self._key!r} after its block", value, None)
-
     async def _check_outage(self, *grants: Grant) -> None:
         for grant in grants:
             await self._take_over(grant)
@@ -252,7 +222,7 @@ class Service:
         told = threading.Event()
         take = partial(api.election(name).campaign, LABEL) if is_election else partial(api.lock, name)
         async with self._client.holding(take(ttl=TTL_S, timeout=WAIT_S, on_lost=told.set)) as hold:
-            yield Grant(name, hold.held.token, hold, told)
+            yield Grant(name, hold, told)
         reported = hold.loss or ("on_lost" if told.is_set() else None)
         if self._are_clocks_right() and locks.now() < hold.safe_until:
             sentence = f"{name!r} was still held when its block had ended, but the client reported {reported!r}"
@@ -272,13 +242,6 @@ class Service:
 
     def _are_clocks_right(self) -> bool:
         return self._script.clock() < self._script.shared.clocks_right_until_s
-
-    def _timing_release(self) -> Callable[[], bool]:
-        """Return a function that says whether all since this call was fast, and without a fault of the nodes."""
-        clock = self._script.clock
-        has_faults = self._stage.has_faults
-        end_s = -math.inf if has_faults() else clock() + RELEASE_S
-        return lambda: clock() < end_s and not has_faults()
 
     # The ephemeral key
 
