@@ -143,6 +143,7 @@ def event_medians(rows: Sequence[EventResult]) -> str:
     repeated = [(number, row) for number, row in enumerate(rows) if row.repetitions]
     if not repeated:
         return ""
+    repeated.sort(key=lambda each: -(each[1].stall_ms or 0))  # The first is emphasised.
     events = "".join(_event_cost("", number, row) for number, row in repeated[:MEDIANS_MAX])
     return f'<div class="dkv"><p class="worst">{events}<a href="#dkv-events">Table of events</a></p></div>'
 
