@@ -68,10 +68,10 @@ class KeptPrefixes:
         retentions = self.retentions
         if not retentions.prefixes:
             return
-        for command in prepared_by(commands[0]) if commands[0].op is Op.SHARD else commands:
-            if retentions.lacks_note(command):
-                raise Busy(
-                    "The history of this key was turned on while the write was under way, so the write would not be "
-                    "recorded. Nothing was changed; try again.",
-                    retry_after_s=RETRY_AFTER_S,
-                )
+        written = prepared_by(commands[0]) if commands[0].op is Op.SHARD else commands
+        if retentions.may_concern(written) and any(map(retentions.lacks_note, written)):
+            raise Busy(
+                "The history of this key was turned on while the write was under way, so the write would not be "
+                "recorded. Nothing was changed; try again.",
+                retry_after_s=RETRY_AFTER_S,
+            )

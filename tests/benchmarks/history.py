@@ -53,10 +53,11 @@ def batches(prefix):
 
 LOADS = {
     "sets outside kept prefixes": partial(write, b"31-other/"),
-    "sets inside": partial(write, b"31/"),
     "batches outside": partial(write_batch, batches("31-other/")),
+    "sets inside": partial(write, b"31/"),
     "batches inside": partial(write_batch, batches("31/")),
 }
+"""The loads outside come first, since the versions of the others make the new build's checkpoints larger."""
 
 
 @contextmanager

@@ -15,6 +15,8 @@ OWN_KEY: Final = ""
 """The only prefix in the note of a command on one key. It matches that key, and keeps a batch's notes small."""
 
 _WRITING: Final = KEYED - {Op.GET}
+_DELETE_PREFIX: Final = Op.DELETE_PREFIX
+_LAST_CHARACTER: Final = "\U0010ffff"
 
 
 class Retentions:
@@ -45,12 +47,24 @@ class Retentions:
         return prefix if key.startswith(prefix) else ""
 
     def may_concern(self, commands: Sequence[Command]) -> bool:
-        """A fast test that is false for most requests which change no kept key."""
+        """A fast test that is false for most requests which change no kept key.
+
+        From a key that is not kept up to the next kept prefix, no key is kept. Most keys of a batch lie in that range.
+        """
+        prefixes = self.prefixes
+        unkept_from = unkept_until = ""
         for command in commands:
             key = command.key
-            if not key or self.prefix_of(key):  # Only a transaction has no key.
+            if not key or command.op is _DELETE_PREFIX:  # Only a transaction has no key.
                 return True
-        return commands[0].op is Op.DELETE_PREFIX
+            if unkept_from <= key < unkept_until:
+                continue
+            place = bisect_right(prefixes, key)
+            if place and key.startswith(prefixes[place - 1]):
+                return True
+            unkept_from = key
+            unkept_until = prefixes[place] if place < len(prefixes) else _LAST_CHARACTER
+        return False
 
     def noted(self, commands: Sequence[Command], author: str, time_us: int) -> list[Command]:
         """Return the commands, with a note on each that may change a kept key."""

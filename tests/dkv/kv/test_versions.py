@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator
+from itertools import product
 
 import pytest
 
@@ -186,6 +187,13 @@ def test_a_note_by_older_rules_is_noticed(command):
     assert KEPT.may_concern([put("e"), command] if command.op is Op.SET else [command])
     notes = [command, *shorter.noted([command], "", 0), *KEPT.noted([command], "", 0), *longer.noted([command], "", 0)]
     assert [KEPT.lacks_note(each) for each in notes] == [True, True, False, False]
+
+
+@pytest.mark.parametrize("prefixes", [("b",), ("a/", "b", "c/d"), ("\U0010ffff",)])
+def test_the_fast_test_finds_a_kept_key_at_any_place_of_a_batch(prefixes):
+    retentions = Retentions([Rules(dict.fromkeys(prefixes, Rule(KEEP_MS)))])
+    for keys in product(("a", "a/", "a0", "b", "bb", "c", "c/d1", "d", "\U0010ffffa"), repeat=3):
+        assert retentions.may_concern([*map(put, keys)]) == any(key.startswith(prefixes) for key in keys), keys
 
 
 def test_overlapping_sets_of_rules_keep_every_key_of_each_for_the_longest_time():
