@@ -180,7 +180,7 @@ def latency_table(titled: Iterable[tuple[str, Requests]], marks: Mapping[Affects
 
     ``marks`` has the warning marks that are appended to the affected values.
     """
-    rows = [["succeeded", "requests", "per s", *PERCENTILES]]
+    rows = [["name", "succeeded", "per s", *PERCENTILES]]
     for title, requests in titled:
         if not requests.succeeded:
             continue

@@ -21,7 +21,7 @@ def measured() -> Latencies:
 def test_the_latency_table_shows_counts_rates_percentiles_and_failures_by_code() -> None:
     head, gets, failed, by_code = measured().lines(seconds=10)
     assert " ".join(gets.split()) == "kv:get 1000 100.0 500 µs 900 µs 990 µs 999 µs 1.00 ms"
-    assert head.split()[0] == "succeeded"
+    assert head.split()[:2] == ["name", "succeeded"]
     assert failed.split()[0] == "failed"
     assert by_code.split() == ["kv:set", "2", "NO_LEADER"]
 

@@ -88,7 +88,7 @@ def stall_s(requests):
 def of_requests(log):
     writes, reads = kinds(log)
     yield "dkv, #, open loop, # per second offered", float(SECONDS), len(log) // SECONDS
-    yield ("succeeded requests per s p50 p90 p99 p99.9 max",)
+    yield ("name succeeded per s p50 p90 p99 p99.9 max",)
     for name, own in (("kv:get", reads), ("kv:set", writes), ("all", log)):
         rate_per_s = sum(each.ended_s <= SECONDS for each in good(own)) / SECONDS
         yield name + " #" * 7, len(good(own)), rate_per_s, *(percentile_s(own, at) for at in (50, 90, 99, 99.9, 100))
