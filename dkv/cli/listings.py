@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import shlex
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
@@ -16,7 +17,7 @@ from dkv.cli.past import Listed, Past, state_at
 from dkv.client.requests.changes import Listing
 from dkv.client.requests.scans import Item
 from dkv.client.sync import Client
-from dkv.errors import Compacted
+from dkv.errors import Compacted, RouteNotFound, UpgradePending
 from dkv.notation import counted, quoted
 from dkv.protocol.changes import ChangePage
 
@@ -29,6 +30,17 @@ NOTABLE_SHIFT: Final = timedelta(seconds=1)
 _ERASE_LINE: Final = "\r\x1b[K"
 
 
+@contextmanager
+def needing_history() -> Iterator[None]:
+    """Explain the error with which an older node answers the block's requests."""
+    try:
+        yield
+    except RouteNotFound:
+        text = "This node or its leader runs a dkv before 0.19, which keeps no history. Upgrade all nodes first."
+        raise UpgradePending(text, retryable=False) from None
+
+
+@needing_history()
 def read_listing(client: Client, listing: Listing) -> ChangePage:
     """Read all pages, and return the last. From the second page on, a terminal shows the progress."""
     shows_progress = sys.stderr is not None and sys.stderr.isatty()
@@ -99,7 +111,8 @@ def _unknown(keys: list[str]) -> Compacted:
     more = f" and {len(keys) - NAMED_KEYS_MAX:,} more" if len(keys) > NAMED_KEYS_MAX else ""
     return Compacted(
         f"The past of {named}{more} is unknown, after a purge or after too many changes. Nothing was exported; choose "
-        "a later time, or add --keep-unknown to export these keys as they are now."
+        "a later time, or add --keep-unknown to export these keys as they are now. If no time works, a node's clock "
+        "was ahead; purge the history of these keys."
     )
 
 

@@ -303,8 +303,8 @@ class KeyValue:
         recorder = recording.Recorder(note, rows, get, self.revision, self.clock_ms, sequence)
         for key, old in before.items():
             new = get(key)
-            if recording.is_change(old, new):
-                recorder.record(key, old, new)
+            if recording.is_change(command.op, old, new):
+                recorder.record(command.op, key, old, new)
         if self.shard is not None and self.shard.migration.moving:
             # A move learns of changed keys from the watches' history, which omits versions.
             self.shard.migration.note(recorder.changed)

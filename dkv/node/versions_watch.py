@@ -9,6 +9,7 @@ from typing import Final
 from dkv.runtime.clock import Clock
 from dkv.sharding.local_group import LocalGroup
 from dkv.store.group import GroupStore
+from dkv.store.quota import estimate_bytes
 from dkv.store.versions_quota import estimate_versions_bytes
 
 log = logging.getLogger(__name__)
@@ -20,7 +21,7 @@ COUNT_PERIOD_S: Final = 1.0
 class VersionsWatch:
     """Updates ``quota.versions`` of the ``home`` group's store, which all ``groups`` of the node share.
 
-    The Raft host calls ``follow`` after ``MemoryWatch.follow``, whose results it uses.
+    The Raft host calls ``follow`` before ``MemoryWatch.follow``, which uses its result.
     """
 
     def __init__(self, home: GroupStore, groups: Collection[LocalGroup], clock: Clock) -> None:
@@ -35,7 +36,8 @@ class VersionsWatch:
         versions = quota.versions
         was_full = versions.is_full
         used_bytes = sum([estimate_versions_bytes(local.replica.machine) for local in self._groups])
-        versions.follow(used_bytes, quota.limit.size_bytes - quota.used_bytes + used_bytes)
+        state_bytes = sum([estimate_bytes(local.replica.machine) for local in self._groups])
+        versions.follow(used_bytes, quota.limit.size_bytes - state_bytes + used_bytes)
         has_changed = versions.is_full != was_full
         if versions.is_nearly_full and (has_changed or self._clock.now() >= self._count_at):
             self._count_at = self._clock.now() + COUNT_PERIOD_S

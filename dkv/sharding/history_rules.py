@@ -15,7 +15,8 @@ from dkv.errors import Busy, MembershipRefused, Outcome
 from dkv.kv import features
 from dkv.kv.commands import Code, Command, Op
 from dkv.kv.deletions import DELETIONS_MAX
-from dkv.kv.versions import names, rules
+from dkv.kv.pages import PAGE_KEYS_MAX
+from dkv.kv.versions import names, rules, stored
 from dkv.kv.versions.rules import Purge, Rule, Rules, Subject
 from dkv.protocol.levels import Level
 from dkv.protocol.progress import steps
@@ -29,6 +30,9 @@ ATTEMPTS_MAX: Final = 20
 """How often a change of the rules is tried while other admins change them too. One of them wins each attempt."""
 
 RETRY_AFTER_S: Final = 1.0
+
+PAGES_MAX: Final = 500
+"""How many pages of versions a purge reads for their times. That takes a few seconds, well within its timeout."""
 
 RaiseLevel = Callable[[int, str, float], Awaitable[bool]]
 """The type of ``Membership.raise_level``."""
@@ -74,14 +78,14 @@ class HistoryRules:
         with steps() as progress:
             has_raised_level = await self._raise_level(features.KEPT_HISTORY, "History", deadline)
             progress.took_effect("Changes may be recorded already; repeat the request to make the history complete.")
-            stored = await self._update(lambda old: old.with_retention(prefix, keep_ms), deadline)
-            if stored.by_prefix[prefix].since_us is None:
+            written = await self._update(lambda old: old.with_retention(prefix, keep_ms), deadline)
+            if written.by_prefix[prefix].since_us is None:
                 await self._wait_until_all_record(prefix, deadline)
                 since_us = self._now_us()
-                stored = await self._update(lambda old: _begun(old, prefix, keep_ms, since_us), deadline)
+                written = await self._update(lambda old: _begun(old, prefix, keep_ms, since_us), deadline)
             else:
                 await self._spread(deadline)
-        return Kept(stored.by_prefix[prefix], has_raised_level)
+        return Kept(written.by_prefix[prefix], has_raised_level)
 
     async def _wait_until_all_record(self, prefix: str, deadline: float) -> None:
         """Wait until every leader knows the rule, and all writes that it has accepted without it have ended.
@@ -95,13 +99,16 @@ class HistoryRules:
         """Require each node that may lead a group other than home to confirm that it has the newest rules.
 
         A node that gets a replica later has them too, because it learns of that replica from a later entry of home.
+        Before the first rule, every member must answer: gossip does not show at once that one is being rolled back.
         """
         groups = self._routing.table.groups
         hosts = {node for group, placement in groups.items() if group != HOME for node in placement.hosts}
+        if self._home.machine.feature_level < features.KEPT_HISTORY:
+            hosts.update(each.identity for each in self._routing.directory.members())
         if silent := await self._not_caught_up(sorted(hosts), deadline):
             raise MembershipRefused(
-                f"Every node with a group's replica must learn a rule, and {', '.join(map(name_in, silent))} did not "
-                "answer. Nothing was changed; try again when all members are up.",
+                f"The members must learn a new rule, and {', '.join(map(name_in, silent))} did not answer. Nothing was "
+                "changed; try again when all members are up.",
                 outcome=Outcome.NOT_APPLIED,
             )
 
@@ -136,10 +143,34 @@ class HistoryRules:
             if result.code is Code.BUSY:
                 text = f"{DELETIONS_MAX} deleted prefixes are still being cleared away."
                 raise Busy(text, retry_after_s=RETRY_AFTER_S)
-            ended_us = self._now_us() + 1000  # The clock's time is rounded down to milliseconds.
-            revision = 0 if self._is_sharded else self._home.applied_index
-            await self._note_purge(Purge(subject, ended_us, revision), deadline)
+            await self._note_purge(await self._ended(subject, deadline), deadline)
         return int(result.value)
+
+    async def _ended(self, subject: Subject, deadline: float) -> Purge:
+        """Return the record of a purge that has just removed its versions.
+
+        A reader must be able to tell which remaining changes came before it, since they may have been in one batch with
+        a purged one. Groups share no revisions. So with sharding, its time is no earlier than that of any such change.
+        """
+        ended_us = self._now_us() + 1000  # The clock's time is rounded down to milliseconds.
+        if not self._is_sharded:
+            return Purge(subject, ended_us, self._home.applied_index)
+        for prefix in rules.rules_in(self._home.system()).meeting(subject):
+            ended_us = max(ended_us, await self._latest_time_us(prefix, deadline))
+        return Purge(subject, ended_us)
+
+    async def _latest_time_us(self, prefix: str, deadline: float) -> int:
+        latest_us = 0
+        after = ""
+        for _ in range(PAGES_MAX):
+            level = Level.LINEARIZABLE
+            scan = Scan(names.under(prefix), after, PAGE_KEYS_MAX, False, False, None, level, of_versions=True)
+            page = (await self._keys.scan(scan, deadline=deadline)).page
+            latest_us = max([latest_us, *(stored.position_in(row.value).time_us for _, row in page.rows)])
+            if page.last is None:
+                break
+            after = page.last
+        return latest_us
 
     async def _needs_purge(self, subject: Subject, deadline: float) -> bool:
         """Whether the subject has versions, or an unfinished purge. So a mistyped key does not become unknown."""

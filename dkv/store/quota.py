@@ -94,8 +94,9 @@ class Quota:
         share = RESUME_SHARE if self.is_full and limit.size_bytes <= self.limit.size_bytes else 1
         self.used_bytes = used_bytes
         self.limit = limit
-        self.is_full = used_bytes >= limit.size_bytes * share
-        self.room_bytes = 0 if self.is_full else limit.size_bytes - used_bytes + OVERSHOOT_BYTES
+        counted_bytes = used_bytes - self.versions.excess_bytes(limit.size_bytes)
+        self.is_full = counted_bytes >= limit.size_bytes * share
+        self.room_bytes = 0 if self.is_full else limit.size_bytes - counted_bytes + OVERSHOOT_BYTES
 
     def refusal(self) -> NoSpace:
         """Return the error for a write to a full store.

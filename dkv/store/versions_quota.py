@@ -1,7 +1,10 @@
 """The quota on the memory that the history of kept keys takes (``dkv.kv.versions``).
 
 Versions may take a share of the memory that the keys leave free. So when they reach their limit, other keys still have
-room. As with ``quota``, every node computes it, and only a leader enforces it.
+room. Deletions and renewals are never refused, so they can take the versions beyond their limit. Such an excess must
+not fill the store for other keys either (``excess_bytes``).
+
+As with ``quota``, every node computes it, and only a leader enforces it.
 """
 
 from __future__ import annotations
@@ -66,6 +69,10 @@ class VersionsQuota:
         self.used_bytes = used_bytes
         self.limit_bytes = max(0, int(SHARE * free_bytes))
         self.is_full = used_bytes > self.limit_bytes * (RESUME_SHARE if self.is_full else 1.0)
+
+    def excess_bytes(self, store_limit_bytes: int) -> int:
+        """The versions' memory that does not count against the store's limit: all beyond their largest share."""
+        return max(0, self.used_bytes - int(SHARE * store_limit_bytes))
 
     @property
     def is_nearly_full(self) -> bool:

@@ -93,7 +93,7 @@ class HistoryRoutes:
         subject = _subject(exchange, may_be_all=True)
         since = self._since(exchange)
         has_values = not exchange.flag("keys")
-        after = _name_in(exchange.parameters.get("token"))
+        after = _name_in(exchange.parameters.get("token"), subject)
         scan = Scan(
             names_of(subject), after, page_limit(exchange), False, False, None, Level.LINEARIZABLE, of_versions=True
         )
@@ -107,7 +107,7 @@ class HistoryRoutes:
         now_us = self._wall_us()
         body = ChangePage(
             changes if since is None else [each for each in changes if each.time >= since],
-            None if page.last is None else _token_after(page.last, versions),
+            None if page.last is None else _token_after(page.last, versions, subject),
             _time(now_us),
             [_rule(prefix, rule, now_us) for prefix, rule in rules.meeting(subject).items()],
             [_purged(each) for each in rules.purges if each.subject.meets(subject)],
@@ -199,29 +199,29 @@ def _keep_ms(exchange: Exchange) -> int:
     return round(keep_ms)
 
 
-def _token_after(last: str, versions: list[tuple[str, Version]]) -> str:
+def _token_after(last: str, versions: list[tuple[str, Version]], subject: Subject) -> str:
     """Return the token of the page that follows the row named ``last``.
 
     A write may rename a key's newest version before the next page is read. The token therefore has the version's number
-    instead of its name, so that it is not listed twice.
+    instead of its name, so that it is not listed twice. It omits the subject, which would make a URL too long.
     """
     key = names.key_in(last)
     number = names.number_in(last)
     if number is None:
         is_listed = bool(versions) and versions[-1][0] == key
         number = versions[-1][1].number if is_listed else names.NUMBER_MAX
-    return urlsafe_b64encode(msgspec.msgpack.encode((key, number))).decode().rstrip("=")
+    return urlsafe_b64encode(msgspec.msgpack.encode((key.removeprefix(subject.key), number))).decode().rstrip("=")
 
 
-def _name_in(token: str | None) -> str:
+def _name_in(token: str | None, subject: Subject) -> str:
     """Return the name of the row after which a page begins."""
     if token is None:
         return ""
     try:
-        key, number = msgspec.msgpack.decode(urlsafe_b64decode(f"{token}=="), type=tuple[str, int])
+        rest, number = msgspec.msgpack.decode(urlsafe_b64decode(f"{token}=="), type=tuple[str, int])
     except (ValueError, *UNREADABLE):
         raise BadRequest(f'{quoted(token)} is not a page token; send the previous reply\'s field "next".') from None
-    return names.numbered(names.stem_of(key), number)
+    return names.numbered(names.stem_of(subject.key + rest), number)
 
 
 def _time(time_us: int) -> datetime:

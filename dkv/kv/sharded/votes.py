@@ -84,9 +84,9 @@ def verdict_of(votes: Collection[Vote]) -> Verdict:
     """
     if any(vote.kind is not VoteKind.READY for vote in votes):
         return Verdict(Branch.NONE)
-    for vote in votes:
-        if vote.earlier is not None:
-            return Verdict(Branch.NONE, vote.earlier)
+    if results := [vote.earlier for vote in votes if vote.earlier is not None]:
+        # The stored result of a retried prefix deletion comes before another group's refusal to record it again.
+        return Verdict(Branch.NONE, min(results, key=lambda result: result.code is Code.TOO_LARGE))
     covered = [vote.slots for vote in votes if vote.slots is not None]
     if covered and sum(covered) != SLOTS:
         return Verdict(Branch.NONE)

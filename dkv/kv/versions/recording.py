@@ -80,14 +80,17 @@ def keys_at_risk(command: Command, note: Note, rows: Rows) -> list[str]:
     return keys
 
 
-def is_change(old: Row | None, new: Row | None) -> bool:
+def is_change(op: Op, old: Row | None, new: Row | None) -> bool:
     """Whether a command has changed a key. A renewal counts only if the key was permanent."""
     if old is None or new is None:
         return old is not new
-    return not _is_same_write(old, new) or (not old.expires_ms and new.expires_ms > 0)
+    return not _is_same_write(op, old, new) or (not old.expires_ms and new.expires_ms > 0)
 
 
-def _is_same_write(old: Row, new: Row) -> bool:
+def _is_same_write(op: Op, old: Row, new: Row) -> bool:
+    """The sets of one batch share a revision, and may differ only in their time to live."""
+    if op is Op.SET and old.expires_ms != new.expires_ms:
+        return False
     return old.revision == new.revision and old.value == new.value
 
 
@@ -106,7 +109,7 @@ class Recorder:
         self.changed: list[str] = []
         """The names of the rows that were written or removed."""
 
-    def record(self, key: str, old: Row | None, new: Row | None) -> None:
+    def record(self, op: Op, key: str, old: Row | None, new: Row | None) -> None:
         """Store a change of the key.
 
         Invariant: no version expires before an earlier one of its key. So those that remain have no gaps, and a key
@@ -136,7 +139,7 @@ class Recorder:
             earlier_revision,
             self._note.author,
             self._sequence,
-            old is not None and new is not None and _is_same_write(old, new),
+            old is not None and new is not None and _is_same_write(op, old, new),
             None if old is None else Row(old.value, old.revision, self._left_ms(old)),
             None if new is None else new.value[:NEW_LENGTH_MAX],
             0 if new is None else self._left_ms(new),

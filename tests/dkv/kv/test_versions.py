@@ -12,6 +12,8 @@ from dkv.kv import counters
 from dkv.kv.batches import size_bytes
 from dkv.kv.commands import Batch, Code, Command, MarkedId, Op, Result, Row, encode_batch, note_of
 from dkv.kv.history import Place
+from dkv.kv.sharded.entries import Branch, Verdict, Vote, VoteKind
+from dkv.kv.sharded.votes import verdict_of
 from dkv.kv.state_machine import KeyValue
 from dkv.kv.structs import Query
 from dkv.kv.transactions import Compare, CompareTarget, Relation, Transaction, command_of
@@ -84,6 +86,20 @@ def test_each_change_of_a_kept_key_is_recorded_and_the_result_is_the_same_as_wit
     assert list(machine.history.keys_between(0, 9)) == list(plain.history.keys_between(0, 9))
     (noted,) = KEPT.noted([command], "ann", 2**60)
     assert len(encode_batch(Batch(0, [noted]))) - len(encode_batch(Batch(0, []))) <= size_bytes(noted)
+
+
+@pytest.mark.parametrize("ttls_ms", [(5000, 0), (0, 5000)])
+def test_two_sets_of_one_batch_that_differ_only_in_their_ttl_are_two_sets(ttls_ms):
+    machine = KeyValue()
+    write(machine, *(put("c/a", "1", ttl_ms=ttl_ms) for ttl_ms in ttls_ms))
+    found = [(each.new_ttl_ms, each.is_renewal) for _, each in versions(machine)]
+    assert found == [(ttl_ms, False) for ttl_ms in reversed(ttls_ms)]
+
+
+def test_the_stored_result_of_a_deletion_across_groups_comes_before_a_refusal_to_record_it():
+    stored_result = Result(Code.OK, 7, True, 3)
+    votes = [Vote(VoteKind.READY, earlier=each) for each in (Result(Code.TOO_LARGE, 0, False), stored_result)]
+    assert verdict_of(votes) == verdict_of(votes[::-1]) == Verdict(Branch.NONE, stored_result)
 
 
 @pytest.mark.parametrize("command", [Command(Op.SET, "c/a", "2", id="once"), delete_prefix("c/", id="once")])

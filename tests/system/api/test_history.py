@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from dkv.cli.listings import read_past
-from dkv.client import AsyncClient, BadRequest, Client, Delete, Forbidden, Incr, NoSpace, Set, TooLarge
+from dkv.client import AsyncClient, BadRequest, Client, Compacted, Delete, Forbidden, Incr, NoSpace, Set, TooLarge
 from dkv.kv.features import KEPT_HISTORY, USUAL
 from dkv.kv.versions.recording import DELETED_KEYS_MAX, VERSIONS_MAX
 from tests.system.commands import answer, dkv
@@ -234,6 +234,7 @@ def test_a_cluster_can_be_rolled_back_until_its_first_rule_and_that_needs_all_me
     at = ("-n", n1.ready["rest"], "--timeout", PATIENCE_S)
     assert "n2: it runs version 0.18.0" in dkv("history", "on", "c/", "--keep", "1d", *at, code=1).stderr
     assert level(n1) == USUAL
+    assert "before 0.19" in dkv("history", "show", "c/a", "-n", n2.ready["rest"], code=1).stderr
 
     n2.end()
     n2 = start("n2", "--groups", groups)
@@ -289,6 +290,37 @@ def test_an_export_refuses_a_past_that_is_unknown_and_says_why(start: Start):
     assert [line.split()[-1] for line in result.stderr.splitlines()[:2]] == ["c/busy", "c/purged"]
     assert [each["new"]["val"] for each in answer("history", "show", "c/busy", "--limit", 2, *at)] == ["101", "100"]
     assert answer("history", "show", "c/", "--prefix", "--since", "2999-01-01", *at) == []
+
+
+@pytest.mark.parametrize("groups", [1, 3])
+def test_an_export_refuses_a_half_purged_batch_although_the_clock_has_stepped_back(dkv_cluster, groups):
+    nodes = dkv_cluster(n=1, groups=groups)
+    with Client(nodes.addresses, PATIENCE_S) as client:
+        client.keep_history("c/", DAY)
+        client.batch([Set("c/a", "old"), Set("c/b", "old")])
+        with nodes.wall_jump("all", jump_s=600):
+            client.batch([Set("c/a", "new"), Set("c/b", "new")])
+        client.purge_history("c/a")
+        with pytest.raises(Compacted, match="'c/a' is unknown"):
+            state_at(client, client.changes("c/b")[0].time)
+
+
+def test_the_history_of_the_longest_key_can_have_several_pages(start: Start):
+    key = "c/" + "é" * 2047
+    with client_of(start("n1")) as client:
+        client.keep_history("c/", DAY)
+        for letter in "abcd":
+            client.set(key, letter * 1_000_000)
+        assert [each.number for each in client.changes(key)] == [3, 2, 1, 0]
+
+
+def test_the_first_rule_is_refused_right_after_a_member_has_died(start: Start):
+    nodes = cluster(start, 3)
+    eventually(lambda: [*map(level, nodes)], [USUAL] * 3)
+    leader = leading(nodes)
+    next(node for node in nodes if node is not leader).end(signal.SIGKILL)
+    dkv("history", "on", "c/", "--keep", "1d", "-n", leader.ready["rest"], "--timeout", PATIENCE_S, code=1)
+    assert level(leader) == USUAL
 
 
 def test_pages_list_each_change_once_while_their_keys_are_written(start: Start):
@@ -386,6 +418,19 @@ def test_a_full_history_is_reported_early_and_leaves_room_for_other_keys(start: 
         assert client.purge_history("c/big")
         eventually(codes, [])
         client.set("c/big", "again")
+
+
+def test_deleting_kept_keys_does_not_fill_the_store_for_other_keys(start: Start):
+    with client_of(start("n1", "--state-bytes-max", "2MiB")) as client:
+        for group in range(5):
+            client.batch([Set(f"c/{group}/{number}", "on") for number in range(1000)])
+        client.keep_history("c/", DAY)
+        assert [client.delete_prefix(f"c/{group}/") for group in range(5)] == [1000] * 5
+        assert client.status()["kept_history"]["used_bytes"] > 2 * 2**20
+        for key in ("other", "another"):
+            client.set(key, "v" * 500_000)
+        with pytest.raises(NoSpace, match="history purge"):
+            client.set("c/0/0", "again")
 
 
 def dkv_metrics(node: Process) -> str:
