@@ -243,7 +243,7 @@ def test_pipelined_commands_run_out_of_order_only_on_a_node_with_an_injected_bug
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(
-    ("which", "wrong"), [(("--mutant", "history-omits-deletions"), "key history: kept/"), (("--watch",), "")]
+    ("which", "wrong"), [(("--mutant", "history-omits-deletions"), "key history: history/"), (("--watch",), "")]
 )
 def test_the_history_of_keys_has_a_gap_only_on_a_node_with_an_injected_bug(
     which: tuple[str, ...], wrong: str, tmp_path: Path

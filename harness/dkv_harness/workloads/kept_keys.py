@@ -22,7 +22,7 @@ from dkv_harness.systems.supervised.dkv import DkvSystem
 from dkv_harness.workloads.side_client import Exercised, RunContext, SideClient
 from dkv_harness.workloads.unexpected import Errors
 
-PREFIX = "kept/"
+PREFIX = "history/"
 KEEP_S = 10 * 365 * 86_400
 """Longer than any jump of a clock, so that no version expires."""
 WRITERS = 2
