@@ -1,8 +1,8 @@
 """Moves each failure to the row of the event that caused it. Pure.
 
 A request is counted in the window in which it was due. But a slow request may be under way for seconds before an event
-makes it fail, so a failure belongs to the event during which it occurs. The exception is an outage that lasts until a
-command ends its fault. The requests that were sent into it are the fault's, however late they fail.
+makes it fail, so a failure belongs to the event during which it occurs. The exception is an outage that lasts until the
+next event. The requests that were sent into it are the fault's, however late they fail.
 
 Invariant: each failure is in exactly one row, and one that an event excuses is never in a row before the first event.
 """
@@ -43,7 +43,7 @@ def moved(
     if not events:
         return [*rows]
     opened_s = [from_s for from_s, _ in events]
-    outages = _outages(rows, [index for _, index in events])
+    outages, unrecovered = _outages(rows, [index for _, index in events])
 
     def place_at(at_s: float) -> Place:
         before = bisect_right(opened_s, at_s)
@@ -63,7 +63,7 @@ def moved(
             target = events[0][1]
         if source in outages and is_during_repair(rows[int(source)].window, request.began_s):
             target = outages[source]
-        elif target in outages and rows[outages[target]].window.from_s <= request.began_s:
+        elif source in unrecovered:
             target = source
         if target not in (source, WARM_UP, 0) and (target != REST or source in (WARM_UP, 0)):
             leaving[source][request.code, request.is_write] += count
@@ -86,22 +86,27 @@ def is_during_repair(window: EventWindow, at_s: float) -> bool:
     return window.from_s <= at_s < (window.done_s or math.inf) and repairs.is_repair(window.command)
 
 
-def _outages(rows: Sequence[EventResult], indexes: Sequence[int]) -> dict[Place, int]:
-    """Map each event that ends an outage to the event that began it. ``indexes`` has the events in their order.
+def _outages(rows: Sequence[EventResult], indexes: Sequence[int]) -> tuple[dict[Place, int], set[Place]]:
+    """Return the fault of each repair that begins in an outage, and the events whose windows end in an outage.
 
-    A fault is an outage for as long as no row has recovered since. A row that is not finished counts as unrecovered.
+    ``indexes`` has the events in their order. A fault is an outage for as long as no row has recovered since. A row
+    that is not finished counts as unrecovered.
     """
     found: dict[Place, int] = {}
+    unrecovered: set[Place] = set()
     faults: list[int] = []
     for index in indexes:
         row = rows[index]
-        if ended := [fault for fault in faults if repairs.ends(row.command, rows[fault].command)]:
-            found[index] = ended[-1]
+        if faults and repairs.is_repair(row.command):
+            ended = [fault for fault in faults if repairs.ends(row.command, rows[fault].command)]
+            found[index] = (ended or faults)[-1]
         if row.recovery_ms not in (None, math.inf):
             faults.clear()
         elif repairs.is_fault(row.command):
             faults = [*faults[-FAULTS_MAX:], index]
-    return found
+        if faults:
+            unrecovered.add(index)
+    return found, unrecovered
 
 
 def _is_measured(row: EventResult) -> bool:

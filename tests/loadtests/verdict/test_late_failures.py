@@ -91,7 +91,9 @@ def outage(fault, end, from_s, to_s):
         ("kill majority", "restart all", 8, 13, [38, 12]),
         ("kill follower", "restart all", 12, 13, [0, 10]),
         ("kill follower", "start all", 12, 13, [0, 10]),
-        ("slow-disk all 9s", "kill leader", 8, 13, [18, 32]),
+        ("slow-disk all 9s", "kill leader", 8, 13, [38, 12]),
+        ("pause leader", "start all", 8, 13, [50, 0]),
+        ("kill majority", "slow-disk all 1ms", 8, 13, [38, 12]),
     ],
 )
 def test_the_requests_that_were_sent_into_an_outage_count_for_its_fault(fault, end, from_s, to_s, failed, folds):

@@ -142,8 +142,12 @@ class Side(asyncio.Protocol):
         self._on_data(data)
 
     def eof_received(self) -> bool:
-        can_half_close = self._transport is not None and self._transport.can_write_eof()
-        return can_half_close and self._on_eof()
+        if self._transport is None:
+            return False
+        if self._transport.can_write_eof():
+            return self._on_eof()
+        self._transport.close()  # TLS is ending anyway. Otherwise it would log a warning for each later write.
+        return False
 
     def connection_lost(self, error: Exception | None) -> None:
         self._drop()
