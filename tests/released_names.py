@@ -1,6 +1,7 @@
 """Lists the public names, arguments, options and routes. ``released_names.txt`` has those of the last release.
 
-At a release: ``python -m tests.released_names > tests/released_names.txt``. A line is a subject, a colon and its words.
+At a release: ``python -m tests.released_names > tests/released_names.txt``. The first line names the version.
+Each other line is a subject, a colon and its words.
 """
 
 import inspect
@@ -64,5 +65,6 @@ def present():
 
 
 if __name__ == "__main__":
+    print(dkv.__version__)
     for subject, words in present().items():
         print(f"{subject}:", *words)

@@ -7,7 +7,11 @@ from pathlib import Path
 
 import pytest
 
+import dkv
 from tests.released_names import present
+from tests.system.kept_results import KEPT
+
+VERSION, _, RELEASED = Path(__file__).with_name("released_names.txt").read_text().partition("\n")
 
 
 def missing(released, found):
@@ -20,9 +24,14 @@ def missing(released, found):
 
 
 def test_every_released_public_name_still_exists():
-    released = Path(__file__).with_name("released_names.txt").read_text()
-    assert "dkv lock: " in released
-    assert list(missing(released, present())) == []
+    assert "dkv lock: " in RELEASED
+    assert list(missing(RELEASED, present())) == []
+
+
+def test_the_guards_of_a_release_have_followed_the_version():
+    advice = 'The version has risen. Follow "Make a release" in dkv/docs/contributing.md.'
+    assert dkv.__version__ == VERSION, advice
+    assert (KEPT / f"{dkv.__version__}.tar.xz").exists(), advice
 
 
 def test_the_released_names_check_detects_removals_and_allows_additions():

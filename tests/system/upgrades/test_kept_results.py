@@ -15,9 +15,10 @@ from tests.system.kept_results import KEPT, TIMEOUT_S, command
 pytestmark = pytest.mark.slow
 HAS_NO_VIOLATION = (0, 2)
 """The exit codes of a chaos run. On a busy machine, so short a run may be undecided."""
+EARLIER = sorted(set(KEPT.glob("*.tar.xz")) - {KEPT / f"{dkv.__version__}.tar.xz"})
 
 
-@pytest.fixture(params=sorted(KEPT.glob("*.tar.xz")), ids=lambda path: path.name, autouse=True)
+@pytest.fixture(params=EARLIER, ids=lambda path: path.name, autouse=True)
 def folders(request, tmp_path, monkeypatch):
     unpack(request.param, tmp_path)
     monkeypatch.chdir(tmp_path)
