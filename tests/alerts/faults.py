@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any
 
 from dkv_harness.cluster.file_damage.damage import Aim, DamageKind
-from dkv_harness.faults.fault import ClusterShape, Draft, Fault, Injection, Kind
+from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind
 from dkv_harness.faults.kinds.disks import DiskKind
 from dkv_harness.faults.plan.drawing import WARM_UP_S
 from dkv_harness.faults.world import World
@@ -30,6 +30,9 @@ Lasting = Callable[..., AbstractAsyncContextManager[None]]
 
 class Mistake(Kind):
     """A kind of fault that is written as a context manager."""
+
+    does = "makes the mistake of a user or an operator"
+    family = Family.CLIENTS
 
     def __init__(self, lasting: Lasting, stage: Stage) -> None:
         self._lasting, self._stage, self._stack = lasting, stage, AsyncExitStack()

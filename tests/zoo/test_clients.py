@@ -33,7 +33,7 @@ from dkv.client import AsyncClient, Client
 from dkv.client.mirrors import followers
 from dkv.client.watches import watching
 from tests.zoo.clients import BREAKS, CLIENTS
-from tests.zoo.trials import TRIALS
+from tests.zoo.reply_trials import TRIALS
 
 TRIES = 5
 HISTORY_CHANGES = 300

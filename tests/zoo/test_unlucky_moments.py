@@ -22,7 +22,7 @@ from dkv_harness.history.records import Validity
 from dkv_harness.workloads.owners.replies.workload import Replies
 from dkv_harness.workloads.side_client import RunContext
 
-from tests.zoo.trials import IN_NODE, MUTANTS, TRIALS
+from tests.zoo.reply_trials import IN_NODE, MUTANTS, TRIALS
 
 pytestmark = pytest.mark.plain
 

@@ -258,6 +258,27 @@ def backups_by_command(dkv, key, value):
     assert dkv.json("backup", "--check", "-", stdin=whole)["keys"] >= 1
 
 
+def history(client, key, value):
+    client.keep_history(key, 3600)
+    assert key in [rule.prefix for rule in client.history_rules()]
+    client.batch([Set(each, value) for each in spread(key)])
+    client.delete_prefix(key)
+    deleted = {each.key: each.old.value for each in client.changes(key, prefix=True) if each.kind == "delete"}
+    assert deleted == dict.fromkeys(spread(key), value)
+    assert client.stop_history(key)
+    assert client.purge_history(key, prefix=True) == 2 * len(deleted)
+
+
+def history_by_command(dkv, key, value):
+    dkv.put(key, value)
+    dkv("history", "on", key, "--keep", "1h")
+    dkv("delete", key)
+    deleted_at = dkv("history", "show", key).split()[0].decode()
+    assert value_in(json.loads(dkv("export", key, "--at", deleted_at))) == value
+    dkv("history", "off", key)
+    assert b"purged 1 version" in dkv("history", "purge", key)
+
+
 def the_cluster(client, key, value):
     assert len(client.nodes()["members"]) == 3
     assert client.status()["id"] in ("n1", "n2", "n3")
@@ -319,6 +340,7 @@ OPERATIONS = {
     "ephemeral": Operation(ephemeral_keys, None),
     "unlock": Operation(unlocking, unlocking_by_command, has_value=False, is_for_admins=True),
     "backup": Operation(None, backups_by_command, has_value=False, is_for_admins=True),
+    "history": Operation(history, history_by_command, is_for_admins=True),
     "shards": Operation(shards, shards_by_command, has_value=False, is_for_admins=True, needs="groups"),
     "tokens": Operation(tokens, tokens_by_command, has_value=False, is_for_admins=True, needs="tokens"),
     "the cluster": Operation(the_cluster, the_cluster_by_command, has_value=False, is_for_admins=True),

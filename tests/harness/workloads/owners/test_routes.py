@@ -35,6 +35,8 @@ BY_CLIENTS = {
     "PUT /v1/tokens/{token}": (IDS, "scripts.tokens"),
     "PATCH /v1/tokens/{token}": (IDS, "scripts.tokens"),
     "DELETE /v1/tokens/{token}": (IDS, "scripts.tokens"),
+    "GET /v1/history": ("prefix token", "the workload history"),
+    "PUT /v1/history/rules": ("prefix keep", "the workload history"),
     "GET /v1/backup": ("", "the run's backups"),
     "GET /status": ("", "the checks of Raft's invariants"),
     "GET /hashkv": ("", "the check of digests"),
@@ -52,6 +54,11 @@ UNUSED = {
     "it is one node's view or estimate, for which no answer is wrong under faults": [
         *("GET /leader", "GET /metrics", "GET /v1/shards figures"),
         *("GET /readyz", "GET /readyz groups", "GET /readyz slow", "GET /readyz verbose", "GET /readyz wait"),
+    ],
+    "chaos checks the whole history, so it neither filters nor removes any": [
+        *("GET /v1/history key", "GET /v1/history keys", "GET /v1/history limit", "GET /v1/history since"),
+        *("GET /v1/history/rules", "DELETE /v1/history/rules", "DELETE /v1/history/rules prefix"),
+        *("POST /v1/history/purge", "POST /v1/history/purge key", "POST /v1/history/purge prefix"),
     ],
     "the testbed's nodes join by gossip": ["POST /join"],
     "locks are only read linearizably": ["GET /v1/locks X-DKV-Min-Index", "GET /v1/locks/{lock} X-DKV-Min-Index"],
