@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from dkv.cli.listings import read_past
-from dkv.client import AsyncClient, BadRequest, Client, Compacted, Delete, Forbidden, Incr, NoSpace, Set, TooLarge
+from dkv.client import AsyncClient, BadRequest, Client, Compacted, Delete, Forbidden, Get, Incr, NoSpace, Set, TooLarge
 from dkv.kv.features import KEPT_HISTORY, USUAL
 from dkv.kv.versions.recording import DELETED_KEYS_MAX, VERSIONS_MAX
 from tests.system.commands import answer, dkv
@@ -27,6 +27,7 @@ pytestmark = pytest.mark.slow
 
 DAY = timedelta(days=1)
 KEYS = [f"c/{number}" for number in range(5)]
+BATCHES_PER_PHASE = 18
 
 
 def state_at(client: Client, time, prefix: str = "c/") -> dict[str, object]:
@@ -52,7 +53,11 @@ def level(node: Process) -> int:
 def test_every_past_state_is_one_of_the_model_through_kills_moves_wrong_clocks_and_competing_batches(
     dkv_cluster, groups
 ):
-    """Each batch takes a number from a counter, which gives the true order. Any two batches share a key."""
+    """Each batch takes a number from a counter, which gives the true order. Any two batches set a common key.
+
+    A batch across groups reaches them at different moments. So one group may apply it after a later batch that shares
+    no key there, and then both are undone. That gives an earlier state, but none from before the batches competed.
+    """
     nodes = dkv_cluster(n=3, groups=groups, tls=True, tokens=True)
     batches: dict[int, tuple[str, dict[str, str | None]]] = {}
 
@@ -63,8 +68,10 @@ def test_every_past_state_is_one_of_the_model_through_kills_moves_wrong_clocks_a
         rng = random.Random(f"{author} {phase}")
         with connect(tokens[author]) as client:
             for step in range(6):
-                first, *others = rng.sample(KEYS, 3)
-                values = {first: f"{author} {phase} {step}"} | {key: rng.choice([None, author]) for key in others}
+                first, *others, deleted = rng.sample(KEYS, 4)
+                values = {first: f"{author} {phase} {step}"} | dict.fromkeys(others, author)
+                if rng.random() < 0.5:
+                    values[deleted] = None
                 commands = [Delete(key) if value is None else Set(key, value) for key, value in values.items()]
                 batches[int(client.batch([Incr("order"), *commands])[0].val)] = (author, values)
 
@@ -74,6 +81,7 @@ def test_every_past_state_is_one_of_the_model_through_kills_moves_wrong_clocks_a
             disturb()
             for writer in writers:
                 writer.result()
+        admin.batch([Get(key) for key in ["order", *KEYS]])  # A read waits until each group has applied the batches.
 
     def kill_leader() -> None:
         with nodes.kill("leader"):
@@ -114,7 +122,9 @@ def test_every_past_state_is_one_of_the_model_through_kills_moves_wrong_clocks_a
         times = {numbers[each.new.value]: each.time for each in changes if each.new and each.new.value in numbers}
         for time in times.values():
             first_undone = min(number for number, other in times.items() if other >= time)
-            assert state_at(admin, time) == states[first_undone - 1]
+            exact = first_undone - 1
+            earliest = exact if groups == 1 else exact - exact % BATCHES_PER_PHASE
+            assert state_at(admin, time) in states[earliest : exact + 1]
         for address in nodes.addresses:
             with Client(address, PATIENCE_S, token=tokens["ann"], ca=nodes.ca) as reader:
                 assert reader.changes("c/", prefix=True) == changes
