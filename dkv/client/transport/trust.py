@@ -121,6 +121,16 @@ def wrap(context: ssl.SSLContext, sock: socket.socket, host: str) -> ssl.SSLSock
         ) from error
 
 
+def clear_errors(*, is_tls: bool) -> None:
+    """Empty this thread's queue of OpenSSL errors. Call it after a blocking socket has failed.
+
+    Python leaves a broken pipe in that queue. Each later read in the thread that has to wait then fails with the same
+    error, on any TLS connection (CPython issue 148594). Making a TLS object is a public call that empties the queue.
+    """
+    if is_tls:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_side=True)
+
+
 def server_name(host: str) -> str:
     """Return the name that a host's certificate must have: the host without a trailing dot (RFC 6066 §3)."""
     return host.removesuffix(".")

@@ -16,6 +16,7 @@ from typing import Any
 from gevent import get_hub, getcurrent
 from gevent.monkey import get_original
 
+from dkv.client.transport import trust
 from dkv.client.transport.dialling import dial
 from dkv.client.transport.http1 import ReplyReader, Target
 from dkv_harness.load.clients import open_files
@@ -66,6 +67,7 @@ class Connection:
                 data = self._ask(stream, request)
             response = usual_reply(data) or self._parsed(stream, data)
         except (OSError, UnicodeError) as error:
+            trust.clear_errors(is_tls=self._tls is not None)
             self.close()
             return Response(0, b"", {}, error=error)
         except BaseException:
@@ -83,6 +85,7 @@ class Connection:
                 stream.sendall(request[sent:])
             self._wait_readable()
             return stream.recv(READ_BYTES)
+        trust.clear_errors(is_tls=self._tls is not None)
         return b""
 
     def close(self) -> None:
