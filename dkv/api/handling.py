@@ -151,6 +151,8 @@ class Handling:
         """
         if self.admission.draining or self.admission.stops_announced:
             response.closes = True
+        if exchange.reply_headers:
+            response.head += exchange.reply_headers
         self._cors.add_headers(exchange, response)
         now = self._clock.now()
         duration_s = now - exchange.started - exchange.waited_s

@@ -128,7 +128,7 @@ def _new_leader(nodes: Nodes, last: Attempt, asked: list[str], slot: int | None,
     leader = nodes.leader if slot is None else nodes.routes.leaders.get(slot)
     has_new_term = slot is None and nodes.elections != last.elections
     if leader is not None and nodes.is_unreachable(leader):
-        has_stalled = last.node == leader and now - last.sent_at >= stalled_s(last)
+        has_stalled = last.node == leader and last.waited_s(now) >= stalled_s(last)
         if not has_stalled and not has_new_term:
             return None
         follower = nodes.choose(now, at_leader=True, slot=slot, avoid=asked, kind=last.call.kind)

@@ -197,6 +197,9 @@ class FakeOperations:
     def status(self) -> dict[str, Any]:
         return {"id": "n1", "role": "leader"}
 
+    def members_digest(self) -> str:
+        return "0123abcd"
+
     def nodes(self) -> dict[str, Any]:
         return {"members": ["n1"]}
 
