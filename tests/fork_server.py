@@ -64,8 +64,8 @@ IMPORTED = {
     ),
     "locust": ("locust.main", "dkv_harness.load.run", "rich.console", "rich.table"),
 }
-READ_AT_START = ("PYTHON", "LC_", "LANG", "TZ", "LD_", "GEVENT", "LOCUST_SKIP_")
-"""Prefixes of the variables that Python, libc and Locust read once, when they start."""
+READ_AT_START = ("PYTHON", "LC_", "LANG", "TZ", "LD_", "GEVENT", "LOCUST_SKIP_", "COVERAGE_PROCESS_START")
+"""Prefixes of the variables that Python, libc, Locust and coverage.py read once, when they start."""
 ARGUMENTS_BYTES_MAX = 2048
 ENVIRONMENT_BYTES_MAX = 32_768
 """The room that a server keeps for what ``/proc`` shows of a process. A node's command line has about 600 bytes."""
