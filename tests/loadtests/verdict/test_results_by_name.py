@@ -249,6 +249,15 @@ def test_keys_that_still_exist_long_after_their_ttl_cause_a_warning():
     assert "up to 12.0 s" in caveat.text
 
 
+def test_the_warning_about_unexpired_keys_is_about_the_end_of_the_measurement_although_the_load_continues():
+    ledger = ledger_of()
+    ledger.users["writers"] = Users(delays=[Wait(END_S - 4, 4, "FLEET", "expiry")])
+    ledger.freeze()
+    ledger.users["writers"] = Users()
+    (warning,) = judge(ledger, RESTART, plan_of("", "listed")).result.warnings
+    assert warning.text.startswith("1 key had not expired at the test's end, up to 4.0 s")
+
+
 def test_a_skipped_event_is_recorded_as_a_warning_in_the_result():
     happened = replace(RESTART, windows=[*RESTART.windows, EventWindow("add", left_out="no joins")])
     (warning,) = judge(ledger_of(), happened, plan_of("", "listed")).result.warnings

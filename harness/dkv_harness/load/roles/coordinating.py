@@ -539,7 +539,6 @@ class CoordinatingRun(Run):
         if self.plan.has_fleet and self.foreign and self.foreign.adapter.fleet_warning:
             yield Caveat(self.foreign.adapter.fleet_warning)
         if self.fleets:
-            yield from blind_spots.of_delays(self.fleets.delays())
             yield from blind_spots.of_ttls(shape.ttl_s for shape in self.fleets.untested)
 
     def _judge(self) -> None:
