@@ -11,6 +11,7 @@ from urllib.parse import urlencode
 from urllib.request import ProxyHandler, build_opener
 
 import pytest
+from dkv_harness.load.verdict.blind_spots import WATCHERS_AGE_S_MAX
 
 from dkv.client import Client
 from tests.free_ports import free_pair
@@ -164,7 +165,7 @@ def test_two_lock_holders_or_an_early_expiry_fail_the_test_even_if_failures_are_
 
 
 def test_a_link_cut_longer_than_the_ttl_loses_registrations_and_the_lock_but_no_watch_event(one_node, tmp_path):
-    words = events(one_node, "at 2s app-cut fleet; at 5s heal", 1.5)
+    words = events(one_node, "app-cut fleet; heal", 3)
     settings = "ttl_s = 1; overdue_s = 1"
     code, told, result = locust(tmp_path, *words, settings=settings, DKV_NODES=links(one_node))
     assert (code, broken(result)) == (1, {"REGISTRATION_LOST", "LOCK_LOST"}), told
@@ -185,10 +186,11 @@ def test_changes_that_never_arrive_fail_the_test_and_count_as_a_stall(one_node, 
 
 def test_keys_are_not_overdue_while_all_nodes_are_paused_but_count_with_their_delay(testbed, tmp_path):
     testbed.up(1)
-    words = events(testbed, "at 2s pause all; at 11s resume all")  # TTLs do not run while no node does.
+    words = events(testbed, "at 2s pause all; at 600s resume all")  # TTLs do not run while no node does.
     settings = "ttl_s = 6; contenders = 0; overdue_s = 2; takeover_period_s = 1"
-    _, told, result = locust(tmp_path, *words, settings=settings)
-    assert any("keys had not expired" in warning["text"] for warning in result["warnings"]), told
+    until = "env.dkv.fleets and any(each.name == 'expiry' and each.age_s > 4 for each in env.dkv.fleets.delays())"
+    _, told, result = locust(tmp_path, *words, settings=settings, until=until)
+    assert any(re.search("keys? had not expired", warning["text"]) for warning in result["warnings"]), told
     assert max(map(int, result["names"]["expiry"]["waits_us"])) > 3e6
     assert "EXPIRED_LATE" not in told
 
@@ -214,7 +216,9 @@ def test_a_fleet_times_takeovers_and_discoveries_if_its_class_asks_for_them(tmp_
 
 def test_pausing_a_node_without_watchers_causes_a_warning(testbed, tmp_path):
     testbed.up(3)
-    _, told, result = locust(tmp_path, *events(testbed, "roll n3; at 9s pause n3; resume all"))
+    testbed.verb("stop", "n3")
+    window_s = WATCHERS_AGE_S_MAX + 1  # n3 runs for all of the time in which a count of its watches is valid.
+    _, told, result = locust(tmp_path, *events(testbed, "at 2s start n3; pause n3", window_s))
     assert any("pause n3, shows nothing about watches" in warning["text"] for warning in result["warnings"]), told
 
 
