@@ -198,27 +198,28 @@ def test_an_expanded_section_and_the_keyboards_focus_outlast_a_refresh(tmp_path:
 
 @pytest.mark.slow
 @pytest.mark.skipif(program() is None, reason="no Chromium is installed")
-def test_a_refusal_is_shown_whole_and_does_not_shrink_a_fleets_chart(tmp_path: Path) -> None:
+def test_a_refusal_and_all_warnings_are_shown_whole_and_do_not_shrink_a_fleets_chart(tmp_path: Path) -> None:
     timeline = timeline_of(["n1", "n2", "n3", "n4", "n5"])
     for name in ("flag", "deploy"):
         timeline.by_name.succeeded(110, (name, fleet_rows.METHOD), 5)
     section = page.section(timeline, rows_at(110))
     assert chart.BY_NAME in section
-    url = refreshing_page(tmp_path, page.refusal("a long reason " * 40, section))
+    warnings = page.banner("Warning", ["a long warning " * 12] * 4, page.AMBER)
+    url = refreshing_page(tmp_path, page.refusal("a long reason " * 40, warnings + section))
     measure = """(() => {
-      const banner = document.querySelector('.banner');
+      const hidden = [...document.querySelectorAll('.banner')].map(each => each.scrollHeight - each.clientHeight);
       const scale = document.querySelector('#dkv-timeline svg').getScreenCTM().a;
-      return [banner.scrollHeight - banner.clientHeight, scale];
+      return [hidden, scale];
     })()"""
 
-    async def measured() -> list[float]:
+    async def measured() -> list:
         async with browser(program() or "") as tab:
             await tab.open(1024, 768)
             await tab.visit(url, "document.querySelector('#dkv-timeline')")
             return await tab.evaluate(measure)
 
     hidden, scale = asyncio.run(measured())
-    assert hidden == 0
+    assert hidden == [0, 0]
     assert scale * WIDTH > 950, "the chart is as wide as the page"
 
 

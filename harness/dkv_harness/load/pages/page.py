@@ -80,12 +80,12 @@ def picture(name: str, image: str) -> str:
     return f'<div class="dkv"><img alt="{escape(name)}" src="{source}"></div>'
 
 
-def banner(title: str, lines: Sequence[str], colour: str = RED, *, classes: str = "banner") -> str:
+def banner(title: str, lines: Sequence[str], colour: str = RED) -> str:
     """Render a coloured box with a heading and ``lines``. Without lines, return "" unless the colour is GREEN."""
     if colour != GREEN and not lines:
         return ""
     body = f"<b>{escape(title)}</b>" + "".join(f"<div>{escape(line)}</div>" for line in lines)
-    return f'<div class="dkv"><div class="{classes}" role="status" style="--tone:{colour}">{body}</div></div>'
+    return f'<div class="dkv"><div class="banner" role="status" style="--tone:{colour}">{body}</div></div>'
 
 
 def headline(latest: Headline | None, *, is_over: bool = False, fleet: str = "") -> str:
@@ -117,7 +117,7 @@ def verdict_banner(verdict: Verdict) -> str:
 def refusal(reason: str, last_section: str) -> str:
     """Render why a test did not start, above the section on the last test if there is one."""
     below = ["The results below are those of the last test."] if last_section else []
-    return banner("The test did not start", [reason, *below], classes="banner refusal") + last_section
+    return banner("The test did not start", [reason, *below]) + last_section
 
 
 def worst_event(rows: Sequence[EventResult]) -> str:

@@ -16,14 +16,13 @@ function focusedSelector(section) {
   if (!section.contains(element)) return null;
   if (element.matches('a')) return `a[href="${element.getAttribute('href')}"]`;
   if (element.matches('summary')) return `#${element.parentElement.id} > summary`;
-  return element.matches('.banner') ? '.banner' : '.scroll'; // a box that scrolls takes the focus too
+  return '.scroll'; // a box that scrolls takes the focus too
 }
 
 function show(section, markup) {
   if (markup === section.markup) return; // selected text stays selected
   const all = (selector) => [...section.querySelectorAll(selector)];
   const lefts = all('.scroll').map((box) => box.scrollLeft);
-  const tops = all('.banner').map((box) => box.scrollTop);
   const opened = all('details[open]').map((details) => details.id);
   const focused = focusedSelector(section);
   const place = focused && all(focused).indexOf(document.activeElement);
@@ -31,7 +30,6 @@ function show(section, markup) {
   for (const details of all('details')) details.open = opened.includes(details.id);
   if (focused) all(focused)[place]?.focus({ preventScroll: true });
   all('.scroll').forEach((box, i) => { box.scrollLeft = lefts[i] ?? 0; });
-  all('.banner').forEach((box, i) => { box.scrollTop = tops[i] ?? 0; });
 }
 
 function markOutdated(section, answeredAt) {
