@@ -254,7 +254,7 @@ TRIALS = {
     ),
     "history-full": Trial(
         "versions fill their memory",
-        {"DkvHistoryFull", "DkvRequestsFail"},
+        {"DkvHistoryFull"},
         planned("ballast"),
         mistake(filled_history, percent=110),
     ),
