@@ -266,7 +266,8 @@ class FinalPhase:
         at once.
         """
         voters = agreed_voters(self._world)
-        for name in sorted(self._world.leaving.intersection(self._target.system.nodes)):
+        asked = self._world.leaving | self._world.stayed
+        for name in sorted(asked.intersection(self._target.system.nodes)):
             if voters and name not in voters:
                 with suppress(HarnessError):
                     await self._world.changes.remove(name)

@@ -123,6 +123,8 @@ class Nemesis:
             self._release(fault)
             if kind.changes_voters:
                 self.world.members_changed_s = self.world.clock()
+                if not any(other.changes_voters for other in self._begun.values()):
+                    self.world.note_stayed()
 
     async def _until(self, time_s: float) -> None:
         """Sleep until ``time_s`` on the run's clock.

@@ -220,6 +220,9 @@ class World:
     - ``claims``: for each reserved node, the number of the fault that has reserved it.
     - ``lives``: for each node, how often it has been restarted.
     - ``leaving``: the nodes whose removal was requested but not confirmed. It may have happened, or may still happen.
+      Faults avoid these nodes.
+    - ``stayed``: the nodes that were in ``leaving``, but were still voters when the membership faults had ended. Faults
+      hit them again, although a delayed request may still remove them.
     """
 
     system: System
@@ -236,6 +239,7 @@ class World:
     claims: dict[str, int] = field(default_factory=dict)
     lives: Counter[str] = field(default_factory=Counter)
     leaving: set[str] = field(default_factory=set)
+    stayed: set[str] = field(default_factory=set)
     members_changed_s: float = -inf
     """The time at which the most recent membership fault ended, whether or not it succeeded in changing the voters."""
     shards: Sharding | None = None
@@ -265,6 +269,13 @@ class World:
         while self.surveyed_s < time_s and self.clock() < give_up:
             await self.sleep(POLL_S)
         return self.survey
+
+    def note_stayed(self) -> None:
+        """Move each node from ``leaving`` to ``stayed`` that all answering nodes still name as a voter."""
+        reports = [sample.voters for sample in self.survey.samples.values() if sample.voters]
+        voters = self.leaving.intersection(*reports) if reports else set()
+        self.stayed |= voters
+        self.leaving -= voters
 
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from unittest.mock import AsyncMock
 
 import pytest
+from dkv_harness.errors import Refused
 from dkv_harness.experiment import assumptions
 from dkv_harness.experiment.nemesis import Nemesis
 from dkv_harness.faults.fault import Fault
@@ -14,6 +16,7 @@ from dkv_harness.survey.survey import Survey
 
 from tests.harness.experiment.planned_faults import fault
 from tests.harness.fake_system import FakeSystem
+from tests.harness.fake_target import FakeMembers
 from tests.harness.surveys import survey_from
 from tests.harness.virtual_time import run
 
@@ -194,3 +197,11 @@ def test_a_fault_avoids_nodes_that_are_leaving() -> None:
     pause = Fault(number=1, kind="pause", start_s=1, duration_s=1, targets=("follower", "follower"))
     records, _ = tormented([pause], leaving=["n2", "n3", "n4"])
     assert {node for record in records for node in record.nodes} == {"n1", "n5"}
+
+
+@pytest.mark.parametrize(("kind", "target"), [("purge", "all"), ("split-change", "all"), ("remove", "follower")])
+def test_faults_hit_a_node_again_after_its_removal_has_failed(kind: str, target: str, monkeypatch) -> None:
+    monkeypatch.setattr(FakeMembers, "remove", AsyncMock(side_effect=Refused("another change is under way")))
+    records, system = tormented([fault(1, kind, 1, 3, target, delay_s=0.1), fault(2, "partition-ring", 30, 1, "all")])
+    (probe,) = (record for record in records if (record.fault, record.phase) == (2, Phase.PROBE))
+    assert (set(probe.nodes), probe.fired) == (set(system.nodes), True)

@@ -67,7 +67,7 @@ async def victims(world: World, fault: Fault, wanted: Sequence[str], others: Seq
     while True:
         await world.poll()
         samples = world.survey.samples
-        leaving = world.leaving if world.clock() < world.members_changed_s + UNDECIDED_S else ()
+        leaving = world.leaving | world.stayed if world.clock() < world.members_changed_s + UNDECIDED_S else ()
         free = [name for name in others if world.claims.get(name, fault.number) == fault.number]
         chosen = world.damaged.allowed(wanted, samples, leaving)
         if chosen := chosen or world.damaged.allowed(free, samples, leaving)[:1]:

@@ -62,7 +62,7 @@ async def retry_refused[T](world: World, change: Callable[[], Awaitable[T]]) -> 
 async def take_out_member(world: World, name: str, change: Callable[[str], Awaitable[None]]) -> None:
     """Remove the node ``name`` from the cluster by calling ``change(name)``, with retries as in ``retry_refused``.
 
-    If that raises, the node stays in ``world.leaving``, and the end of the run checks whether it was removed.
+    If that raises, ``world`` remembers the node, and the end of the run checks whether it was removed.
     """
     world.leaving.add(name)
     await retry_refused(world, partial(change, name))
