@@ -51,14 +51,22 @@ def test_the_tables_of_checks_have_the_lines_that_the_checks_declare(claims):
     ] == []
 
 
+def test_the_tables_of_faults_have_the_family_and_the_line_of_each_kind():
+    tables = re.findall(r"^\| family \| kind \| what it does \|.*\n\|-.*\n((?:\|.*\n)+)", PAGES, re.MULTILINE)
+    rows = []
+    for line in "".join(tables).splitlines():
+        family, name, does = (cell.strip(" `") for cell in line.split("|")[1:4])
+        rows.append((family or rows[-1][0], name, does))
+    assert sorted(rows) == sorted((kind.family, name, kind.does) for name, kind in KINDS.items())
+
+
 @pytest.mark.parametrize("name", KINDS)
-def test_each_kind_of_fault_says_what_it_does_and_is_in_the_manual(name):
+def test_each_kind_of_fault_says_what_it_does(name):
     kind = KINDS[name]
     assert type(kind).__dict__.get("does"), "it must not inherit the line of another kind"
     for turn in range(8):
         draft = kind.vary(kind.draw(Random(turn), ClusterShape(5)), turn)
         assert describe(kind, draft.parameters).line.startswith(kind.does)
-    assert f"`{name}`" in PAGES
 
 
 @pytest.mark.parametrize(
