@@ -124,6 +124,7 @@ def for_budget(options: Mapping[str, Any], means: Means, adapter: Adapter | None
         is_dkv=adapter is None,
         elects_by_majority=adapter is None or bool(adapter.elects_by_majority),
         has_only_episodes=options["episodes"],
+        has_chosen_faults=faults is not None,
     )
     smallest = min(sizes, key=lambda size: (size.is_sharded, size.nodes))
     if options["episodes"]:

@@ -190,6 +190,22 @@ def test_a_budget_for_the_replies_workload_runs_nothing_else(machine: Machine) -
     assert {plan.workloads for plan in machine.plans} == {("replies",)}
 
 
+@pytest.mark.parametrize(
+    ("options", "kinds"),
+    [
+        ("2m --workload replies", set()),
+        ("2m --workload replies --faults none", set()),
+        ("2m --workload replies --faults kill-leader,one-way", {"kill-leader", "one-way"}),
+        ("10m --faults kill-leader", set()),
+    ],
+)
+def test_replies_fail_beside_faults_of_the_nodes_only_if_both_were_asked_for(machine: Machine, options, kinds) -> None:
+    machine.chaos(f"--seed 1 --budget {options}")
+    plans = [plan for plan in machine.plans if "replies" in plan.workloads]
+    assert plans
+    assert {fault.kind for plan in plans for fault in plan.faults} == kinds
+
+
 def test_a_budget_for_the_service_workload_runs_nothing_else(machine: Machine) -> None:
     machine.chaos("--budget 2m --seed 1 --workload service")
     assert {(plan.workloads, len(plan.faults)) for plan in machine.plans} == {(("service",), 2)}

@@ -179,7 +179,7 @@ class Focus(StrEnum):
     SERVICES = "services"
     """Both Python clients are used as a service uses them. Their own links fail, and the nodes have few faults."""
     REPLIES = "replies"
-    """Each reply to the Python clients fails in turn. The nodes have no faults, which would leave trials undecided."""
+    """Each reply to the Python clients fails in turn. By default the nodes have no faults, which waste trials."""
 
 
 FOCUS_CYCLE = (
@@ -245,6 +245,8 @@ class Offer:
     elects_by_majority: bool = False
     """Whether the system promises to keep serving requests as long as a majority of its nodes is available."""
     has_only_episodes: bool = False
+    has_chosen_faults: bool = False
+    """Whether the user has passed ``--faults``."""
 
     def episode_kinds(self, size: Size, seed: int) -> tuple[str, ...]:
         """Return the kinds of faults that a run of episodes (steps that interrupt Raft activities) may use.
@@ -482,9 +484,13 @@ class Dealer:
         )
 
     def _with_replies(self, size: Size, longest_s: float) -> Deal:
+        """Choose a run that fails replies. Its nodes have faults only if the user chose both them and this workload."""
+        has_faults = self._offer.has_chosen_faults and self._offer.workloads[0] == REPLIES.name
+        kinds = self._urgent_kinds(REPLIES, size) if has_faults else []
         return replace(
-            self._plain(size, (), self._fixed.rate or LOW_RATE),
+            self._plain(size, kinds, self._fixed.rate or LOW_RATE),
             workload=REPLIES.name,
+            settings=_needed_settings(kinds),
             duration_s=self._fixed.duration_s or min(longest_s, REPLIES_RUN_S),
             focus=Focus.REPLIES,
         )
@@ -497,14 +503,13 @@ class Dealer:
         fixed.
         """
         fixed = self._fixed
-        allowed = self._offer.kinds(size, self.next_seed)
         workload = REGISTER if focus is Focus.LATENCY else self._cumulative_workload()
         if focus is Focus.STORAGE:
+            allowed = self._offer.kinds(size, self.next_seed)
             turns = self._storage_turns()
             kinds = [kind for kind in turns if kind in allowed]
         else:
-            shuffled = self._rng.sample(allowed, len(allowed))
-            kinds = self._few(sorted(shuffled, key=self._urgency), workload, size)
+            kinds = self._urgent_kinds(workload, size)
             turns = self._first_turns(kinds)
         round_trip_s, flush_s = REGIONS_S if focus is Focus.LATENCY else (None, None)
         is_quick = self._offer.is_dkv and not (fixed.tls or fixed.production)
@@ -519,6 +524,12 @@ class Dealer:
             idle_faults=self._idle_faults(size),
             focus=focus,
         )
+
+    def _urgent_kinds(self, workload: Workload, size: Size) -> list[str]:
+        """Choose as many of the least used kinds of faults as one run can hold."""
+        allowed = self._offer.kinds(size, self.next_seed)
+        shuffled = self._rng.sample(allowed, len(allowed))
+        return self._few(sorted(shuffled, key=self._urgency), workload, size)
 
     def _storage_turns(self) -> dict[str, int]:
         """Return the kinds of faults for a run that focuses on storage, in the order in which they are injected.
