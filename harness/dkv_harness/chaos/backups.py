@@ -10,6 +10,8 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment import copies
 from dkv_harness.faults.plan.plan import Plan, PlannedOperation
@@ -142,7 +144,11 @@ class BackupTaker(SideClient):
             return Check(
                 name=NAME, validity=validity, sentence=f"{title} was not restored: {error}", time_s=taken.ended_s
             )
-        return copies.check(NAME, copies.Copy(title, taken.began_s, taken.ended_s, values), writes)
+        copy = copies.Copy(title, taken.began_s, taken.ended_s, values)
+        check = copies.check(NAME, copy, writes)
+        if check.key is None or self.plan.work.is_on_registers:  # The report finds those writes in the history.
+            return check
+        return replace(check, last_operations=copies.last_writes(check.key, copy, writes))
 
     async def _take(self, number: int) -> None:
         """Ask the nodes in turn for a backup, until one delivers it or the plan's duration is over.

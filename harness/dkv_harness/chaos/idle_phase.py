@@ -28,6 +28,7 @@ from dkv_harness.faults.plan.plan import IDLE_FAULTS
 from dkv_harness.history.records import Check, Phase, Validity, declare_check
 from dkv_harness.runtime.awake_clock import steady_s
 from dkv_harness.systems.supervised.dkv import DkvSystem
+from dkv_harness.workloads.key_log import KeyLog
 from dkv_harness.workloads.owners.model.lifetime import NEW_LEADER_S, ROUNDING_S, Lifetime
 from dkv_harness.workloads.side_client import Exercised, RunContext, SideClient
 from dkv_harness.workloads.unexpected import Errors
@@ -100,6 +101,7 @@ class IdlePhase(SideClient):
         self._experiment = experiment
         self._expired = 0
         self._restarts = 0
+        self._log = KeyLog(NAME, experiment.clock)
         self._errors = Errors("idle phase", self._report)
         self._violation: Check | None = None
 
@@ -114,7 +116,9 @@ class IdlePhase(SideClient):
                     await self._restart_all(client, number)
                     continue
                 with self._trying():
-                    await client.batch([Set(f"idle/{ttl_s}", "", ttl=ttl_s) for ttl_s in STAGGERED_TTLS_S])
+                    ttls_s = {f"idle/{ttl_s}": ttl_s for ttl_s in STAGGERED_TTLS_S}
+                    with self._log.sending({key: _setting(ttl_s) for key, ttl_s in ttls_s.items()}):
+                        await client.batch([Set(key, "", ttl=ttl_s) for key, ttl_s in ttls_s.items()])
                     await self._inject(number, kind, leader)
                     await self._await_expiry(client, f"idle/{TTL_S}")
                 try:
@@ -122,7 +126,7 @@ class IdlePhase(SideClient):
                 except HarnessError:
                     self._errors.count("no transfer")
             with self._trying():
-                await client.set("idle/last", "", ttl=TTL_S)
+                await self._set(client, "idle/last", TTL_S)
                 await self._await_expiry(client, "idle/last")
 
     async def finish(self, context: RunContext) -> list[Check]:
@@ -145,15 +149,19 @@ class IdlePhase(SideClient):
                 self._errors.count("outage")
             self._errors.judge(error)
 
+    async def _set(self, client: AsyncClient, key: str, ttl_s: float) -> None:
+        with self._log.sending({key: _setting(ttl_s)}):
+            await client.set(key, "", ttl=ttl_s)
+
     async def _restart_all(self, client: AsyncClient, number: int) -> None:
         """Check that a TTL pauses while all nodes are down, and that it goes on from there afterwards."""
         set_s = steady_s()
         with self._trying():
-            await client.set(LASTING_KEY, "", ttl=LASTING_TTL_S)
+            await self._set(client, LASTING_KEY, LASTING_TTL_S)
             await asyncio.sleep(AGE_S)
             first_term = await self._term()
             before = await self._read_lasting(client)
-            await client.set("idle/brief", "", ttl=TTL_S)
+            await self._set(client, "idle/brief", TTL_S)
             await self._inject(number, KillAll.name, "all")
             await self._wait_healthy()
             await self._await_expiry(client, "idle/brief")
@@ -161,7 +169,7 @@ class IdlePhase(SideClient):
             self._judge_restart(set_s, before, after, self._down_s(number), await self._term() - first_term)
         give_up_s = self._experiment.clock() + WAIT_S_MAX
         while self._experiment.clock() < give_up_s:  # A key with a TTL would keep the Raft log growing.
-            with self._errors.judging():
+            with self._errors.judging(), self._log.sending({LASTING_KEY: "delete"}):
                 await client.delete(LASTING_KEY)
                 return
             await asyncio.sleep(POLL_S)
@@ -190,10 +198,11 @@ class IdlePhase(SideClient):
         return self._experiment.world.survey.term
 
     async def _read_lasting(self, client: AsyncClient) -> Reading:
-        row = await client.get_row(LASTING_KEY, "strong", meta=True)
-        if row is None:
-            return Reading(0.0, steady_s())
-        return Reading(math.inf if row.ttl is None else row.ttl, steady_s())
+        with self._log.sending({LASTING_KEY: "get"}) as outcomes:
+            row = await client.get_row(LASTING_KEY, "strong", meta=True)
+            left_s = 0.0 if row is None else math.inf if row.ttl is None else row.ttl
+            outcomes[LASTING_KEY] = "absent" if row is None else f"{left_s:.1f} s left"
+        return Reading(left_s, steady_s())
 
     def _judge_restart(self, set_s: float, before: Reading, after: Reading, down_s: float, terms: int) -> None:
         if down_s <= LEADERLESS_S or terms < 1:  # The fault has failed, or no node has told its new term.
@@ -221,7 +230,10 @@ class IdlePhase(SideClient):
         began_s = clock()
         lifetime = Lifetime(TTL_S + GRACE_S, began_s, clocks_right_until_s=math.inf)
         while (sent_s := clock()) < began_s + WAIT_S_MAX:
-            if await client.get(key) is None:
+            with self._log.sending({key: "get"}) as outcomes:
+                is_gone = await client.get(key) is None
+                outcomes[key] = "absent" if is_gone else "exists"
+            if is_gone:
                 self._expired += 1
                 return
             if lifetime.note_alive(sent_s, clock()) and lifetime.most_left_s < 0:
@@ -241,6 +253,8 @@ class IdlePhase(SideClient):
         self._report(sentence, key, began_s)
 
     def _report(self, sentence: str, key: str | None = None, time_s: float | None = None) -> None:
-        if self._violation is None:
-            time_s = self._experiment.clock() if time_s is None else time_s
-            self._violation = Check(name=NAME, validity=Validity.INVALID, sentence=sentence, key=key, time_s=time_s)
+        self._violation = self._violation or self._log.violation(sentence, key, time_s)
+
+
+def _setting(ttl_s: float) -> str:
+    return f"set with a TTL of {ttl_s:g} s"

@@ -24,6 +24,7 @@ from dkv.slots import slot_of
 from dkv_harness.experiment.shard_checks import Epochs
 from dkv_harness.history.records import Check, Validity, declare_check
 from dkv_harness.systems.supervised.dkv import DkvSystem
+from dkv_harness.workloads.key_log import KeyLog
 from dkv_harness.workloads.side_client import Exercised, RunContext, SideClient
 from dkv_harness.workloads.unexpected import Errors
 
@@ -128,6 +129,7 @@ class ShardAudit(SideClient):
     repeats: int = 0
 
     def __post_init__(self) -> None:
+        self._log = KeyLog(NAME, self.clock)
         self._errors = Errors(NAME, self._report)
 
     def online_checks(self) -> list[Check]:
@@ -208,8 +210,12 @@ class ShardAudit(SideClient):
             key = f"marker/hedged/{number}"
             nodes = self.system.nodes
             body = {"id": key, "then": [Set(key, key), Get(f"marker/{'absent' if number % 3 else 'unset'}/{number}")]}
-            answers = await self.system.transact_at([nodes[(number + step) % len(nodes)] for step in (0, 1)], body)
-            if revisions := sorted(answer["replies"][0]["revision"] for answer in answers):
+            asked = [nodes[(number + step) % len(nodes)] for step in (0, 1)]
+            with self._log.sending({key: f"set by one transaction at {' and '.join(asked)}"}) as outcomes:
+                answers = await self.system.transact_at(asked, body)
+                revisions = sorted(answer["replies"][0]["revision"] for answer in answers)
+                outcomes[key] = f"revisions {revisions}"
+            if revisions:
                 marker = Marker(key, has_ttl=False, revision=revisions[0], written_s=self.clock())
                 self._note(marker, marker.repeated(revisions[-1]))
 
@@ -237,17 +243,18 @@ class ShardAudit(SideClient):
             self._report(sentence, marker.key)
 
     def _report(self, sentence: str, key: str | None = None) -> None:
-        if self._violation is None:
-            self._violation = Check(
-                name=NAME, validity=Validity.INVALID, sentence=sentence, key=key, time_s=self.clock()
-            )
+        self._violation = self._violation or self._log.violation(sentence, key)
 
     async def _answers(self, client: AsyncClient, commands: Sequence[dict[str, Any]]) -> list[Answer]:
         """Send the commands as a batch and return their answers, or an empty list if any of them failed."""
         answers = []
-        with self._errors.judging():
-            for answer in await client.batch(commands):
+        actions = {each["key"]: "set with a TTL" if "ttl" in each else each["cmd"] for each in commands}
+        with self._errors.judging(), self._log.sending(actions) as outcomes:
+            for key, answer in zip(actions, await client.batch(commands), strict=True):
                 if isinstance(answer, DkvError):
                     raise answer
+                outcomes[key] = (
+                    "absent" if actions[key] == "get" and answer.val is None else f"revision {answer.revision}"
+                )
                 answers.append(answer)
         return answers if len(answers) == len(commands) else []

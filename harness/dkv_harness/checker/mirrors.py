@@ -11,10 +11,10 @@ dkv guarantees atomicity only within one hash tag, so each folder is checked sep
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 from dkv.notation import counted
-from dkv_harness.history.records import Check, Validity, declare_check
+from dkv_harness.history.records import declare_check
 
 NAME = declare_check("mirrors", "each snapshot holds whole batches")
 PREFIX = "mirror/"
@@ -41,43 +41,30 @@ def batch_of(number: int, folders: Sequence[str]) -> dict[str, str | None]:
     }
 
 
-def torn(snapshot: Snapshot, folders: Sequence[str]) -> str:
-    """Describe how these folders differ from the result of one batch, or return "" if they do not."""
+def torn(snapshot: Snapshot, folders: Sequence[str]) -> tuple[str, str] | None:
+    """Return a key that is at fault, and how these folders differ from the result of one batch. None if they do not.
+
+    Among keys of several batches, the oldest is at fault, since it has missed a write.
+    """
     found = {key: str(value) for key, value in snapshot.items() if key.startswith(tuple(folders))}
     numbers = Counter(found.values())
     if len(numbers) != 1:
         parts = [f"{counted(count, 'key')} of batch {number}" for number, count in sorted(numbers.items())]
-        return " and ".join(parts) or "no key"
+        oldest = min(found, key=lambda key: (len(found[key]), found[key], key), default=f"{folders[0]}0")
+        return oldest, " and ".join(parts) or "no key"
     (number,) = numbers
     if not number.isdecimal():
-        return f"the value {number!r}, which no batch wrote"
+        return min(found), f"the value {number!r}, which no batch wrote"
     expected = batch_of(int(number), folders)
     wrong = sorted(key for key in found.keys() | expected.keys() if found.get(key) != expected.get(key))
     if not wrong:
-        return ""
-    return f"batch {number}, but {'with' if wrong[0] in found else 'without'} {wrong[0]}"
+        return None
+    return wrong[0], f"batch {number}, but {'with' if wrong[0] in found else 'without'} {wrong[0]}"
 
 
-class Snapshots:
-    """Checks each snapshot of a client's mirror (its local copy of keys), and keeps the first violation."""
-
-    def __init__(self, *, is_sharded: bool) -> None:
-        self._scopes: list[Sequence[str]] = [[folder] for folder in FOLDERS] if is_sharded else [FOLDERS]
-        self._judged = 0
-        self._violation: Check | None = None
-
-    def judge(self, mirror: str, snapshot: Snapshot, time_s: float) -> None:
-        self._judged += 1
-        for folders in self._scopes:
-            if found := torn(snapshot, folders):
-                self.note(f"{mirror} showed a part of a batch: under {' and '.join(folders)} it had {found}", time_s)
-
-    def note(self, sentence: str, time_s: float) -> None:
-        """Record a violation."""
-        self._violation = self._violation or Check(
-            name=NAME, validity=Validity.INVALID, sentence=sentence, time_s=time_s
-        )
-
-    def check(self) -> Check:
-        """Return the result so far."""
-        return self._violation or Check(name=NAME, validity=Validity.VALID, detail={"snapshots": self._judged})
+def flaws(mirror: str, snapshot: Snapshot, *, is_sharded: bool) -> Iterator[tuple[str, str]]:
+    """Yield a key and a violation for each part of a batch in a snapshot of the mirror with the name ``mirror``."""
+    for folders in [(folder,) for folder in FOLDERS] if is_sharded else [FOLDERS]:
+        if found := torn(snapshot, folders):
+            key, what = found
+            yield key, f"{mirror} showed a part of a batch: under {' and '.join(folders)} it had {what}"

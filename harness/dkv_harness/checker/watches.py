@@ -17,6 +17,8 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from math import inf
 
+from msgspec.structs import replace
+
 from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import MISMATCH, Operation
 from dkv_harness.history.records import Check, Validity, declare_check
@@ -79,7 +81,9 @@ def judge(watchers: Sequence[Watcher], operations: Iterable[Operation]) -> Check
                     return _violation(sentence, key, heard)
         for key, changes in done.items():
             if sentence := _missing(mine.get(key, []), changes):
-                return _violation(f"{watcher.name} {sentence}", key, mine.get(key, []))
+                # The key's last event may be older than the change that is missing.
+                check = _violation(f"{watcher.name} {sentence}", key, mine.get(key, []))
+                return replace(check, time_s=max(check.time_s or 0.0, *(each.invoke_s for each in changes)))
     detail = {"heard": [len(watcher.heard) for watcher in watchers]}
     if len(whole) < len(watchers):
         troubles = "; ".join(f"{each.name}: {each.trouble}" for each in watchers if each.trouble)

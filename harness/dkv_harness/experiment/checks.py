@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -62,6 +63,7 @@ def verdict(checks: Sequence[Check], assumptions: Sequence[Assumption], statisti
 
     Assumptions that did not hold are mentioned in the verdict's message, but do not change its validity.
     """
+    checks = [*map(_naming_its_key, checks)]
     for validity in (Validity.INVALID, Validity.UNKNOWN):
         found = [check for check in checks if check.validity is validity]
         if found:
@@ -83,19 +85,33 @@ def verdict(checks: Sequence[Check], assumptions: Sequence[Assumption], statisti
     )
 
 
+def _naming_its_key(check: Check) -> Check:
+    """Add a violation's key to its message, unless the message names it already."""
+    if check.validity is not Validity.INVALID or not check.key:
+        return check
+    end = "" if check.key.endswith("/") else r"(?!\w)"
+    if re.search(rf"(?<!\w){re.escape(check.key)}{end}", check.sentence):
+        return check
+    return replace(check, sentence=f"{check.sentence} (concerns {check.key})")
+
+
 def not_applicable(name: str, why: str) -> Check:
     """Return a placeholder for a check that was not run. The reports name it, and the verdict does not count it."""
     return Check(name=name, validity=Validity.VALID, detail={NOT_APPLICABLE: why})
 
 
 def progress(
-    first_write_s: float | None, unread: Mapping[str, Sequence[str]], bound_s: float, advice: str = ""
+    first_write_s: float | None,
+    unread: Mapping[str, Sequence[str]],
+    bound_s: float,
+    advice: str = "",
+    nodes: Sequence[str] = (),
 ) -> Check:
     """Check that the cluster served writes and reads again within ``bound_s`` after all faults were ended.
 
     ``first_write_s`` is the time from the end of the faults to the first acknowledged write, or None if there was none.
     ``unread`` maps each node to the keys that could not be read from it in time. If reads worked on only one node and
-    failed on the others, ``advice`` is added to the message.
+    failed on the others, ``advice`` is added to the message. ``nodes`` are those that the writes were sent to.
     """
     wrong = []
     if first_write_s is None:
@@ -105,10 +121,13 @@ def progress(
             wrong.append(f"{node} could not read {listed(keys)} within {bound_s:g} s after everything was healed")
     if advice and any(unread.values()) and sum(not keys for keys in unread.values()) == 1:
         wrong.append(advice)
+    if first_write_s is None and nodes:
+        wrong.append(f"the nodes are {', '.join(nodes)}")
     return Check(
         name=PROGRESS,
         validity=Validity.INVALID if wrong else Validity.VALID,
         sentence="; ".join(wrong),
+        key=next((keys[0] for keys in unread.values() if keys), None),
         detail={} if first_write_s is None else {"first_write_s": round(first_write_s, 3)},
     )
 

@@ -18,6 +18,8 @@ from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.operations import pair
 from dkv_harness.history.records import Check, Validity
 
+SHOWN_MAX = 8
+
 
 @dataclass(frozen=True, slots=True)
 class Write:
@@ -98,6 +100,16 @@ def check(name: str, copy: Copy, writes: Writes) -> Check:
             return wrong(old, f"is not one state: it has {held(old)}, {past}, and {held(new)}, {future}")
     owed = sum(write.acknowledged_s < copy.began_s for each in writes.values() for write in each)
     return Check(name=name, validity=Validity.VALID, detail={"keys": len(copy.values), "writes_before": owed})
+
+
+def last_writes(key: str, copy: Copy, writes: Writes) -> tuple[str, ...]:
+    """Describe the last writes of ``key`` that began before the copy was complete."""
+    lines = []
+    for write in [each for each in writes[key] if each.began_s <= copy.ended_s][-SHOWN_MAX:]:
+        end = "?" if write.acknowledged_s == inf else f"{write.acknowledged_s:.3f}"
+        action = "delete" if write.value is None else f"write {write.value}"
+        lines.append(f"{write.began_s:.3f} to {end} s  {key}  {action}")
+    return tuple(lines)
 
 
 def _replaced_s(write: Write, writes: Sequence[Write]) -> float:

@@ -136,7 +136,7 @@ class FinalPhase:
         If the check fails, it is dated at the last operation that was served, because that is when the problem began.
         """
         advice = "" if self._plan.system == registry.DKV else PRIMARY_ONLY
-        check = checks.progress(first_write_s, unread, self._bound_s, advice)
+        check = checks.progress(first_write_s, unread, self._bound_s, advice, self._target.system.nodes)
         if first_write_s is None:
             return onsets.dated(check, onsets.last_write_s(events), self._target.system.nodes)
         if ANY_NODE in unread:
@@ -306,7 +306,8 @@ class FinalPhase:
                 if all(check.validity is Validity.VALID for check in found):
                     break
             if now > give_up:
-                silence = "no leader of group 1 showed its table after everything was healed"
+                nodes = ", ".join(sample.node for sample in samples)
+                silence = f"no leader of group 1 showed its table after everything was healed; the nodes are {nodes}"
                 return found or [Check(name=shard_checks.PLACEMENT, validity=Validity.INVALID, sentence=silence)]
             await asyncio.sleep(COMPARE_S)
         return found

@@ -51,7 +51,8 @@ class Epochs:
                 yield f"slot {slot} belongs to group {owner} and, says {table.node}, to group {group} in epoch {epoch}"
         for slot, (was, now) in enumerate(zip(older.epochs, newer.epochs, strict=False)):
             if now < was and older.version < newer.version:
-                yield f"the epoch of slot {slot} fell from {was} to {now} with version {newer.version} of the table"
+                fell = f"the epoch of slot {slot} fell from {was} to {now} with version {newer.version} of the table"
+                yield f"{fell}, say {older.node} and {newer.node}"
 
     def check(self) -> Check:
         if self.first is None or self.newest is None:
@@ -108,35 +109,37 @@ def _leaders(replicas: Replicas) -> Iterator[tuple[str, ReplicaSample]]:
 
 
 def _prepared(replicas: Replicas) -> Iterator[str]:
-    for _, leader in _leaders(replicas):
+    for node, leader in _leaders(replicas):
         if leader.prepared:
-            yield f"group {leader.group} still holds keys for {counted(leader.prepared, 'prepared transaction')}"
+            transactions = counted(leader.prepared, "prepared transaction")
+            yield f"group {leader.group} still holds keys for {transactions}, says its leader {node}"
 
 
 def _owners(table: Table, replicas: Replicas) -> Iterator[str]:
     if table.move is not None:
         return  # The placement check fails in this case, and reports what is still moving.
-    for _, leader in _leaders(replicas):
+    for node, leader in _leaders(replicas):
         if leader.slots != (given := table.slots.count(leader.group)):
-            yield f"group {leader.group} owns {counted(leader.slots, 'slot')}, and the table gives it {given}"
+            owned = counted(leader.slots, "slot")
+            yield f"group {leader.group} owns {owned}, and the table gives it {given} (its leader is {node})"
 
 
 def _misplaced(table: Table, replicas: Replicas) -> Iterator[str]:
     if not table.settled:
-        yield f"the table is not settled ({', '.join(table.moving()) or 'nothing moves'})"
+        yield f"the table is not settled ({', '.join(table.moving()) or 'nothing moves'}), says {table.node}"
     members = {name for group in table.groups if group.id == HOME for name in group.replicas}
     for group in table.groups:
         its = replicas[group.id]
         named = ", ".join(sorted(group.replicas))
         leaders = [replica for replica in its.values() if replica.role == "leader"]
         if len(leaders) != 1:
-            yield f"group {group.id} has {counted(len(leaders), 'leader')}"
+            yield f"group {group.id} has {counted(len(leaders), 'leader')} among {named}"
         elif set(leaders[0].voters) != set(group.replicas):
             yield f"the voters of group {group.id} are {', '.join(leaders[0].voters)}, and the table names {named}"
         if its.keys() & members != set(group.replicas):
             yield f"group {group.id} is open at {', '.join(its) or 'no node'}, and the table names {named}"
         if group.id != HOME and len(group.replicas) != (wanted := min(table.replicas, len(members))):
-            yield f"group {group.id} has {counted(len(group.replicas), 'replica')} and should have {wanted}"
+            yield f"group {group.id} has {counted(len(group.replicas), 'replica')} and should have {wanted}: {named}"
 
 
 def _uneven(table: Table, replicas: Replicas, *, has_zones: bool, avoids: bool) -> Iterator[str]:
@@ -145,7 +148,8 @@ def _uneven(table: Table, replicas: Replicas, *, has_zones: bool, avoids: bool) 
     sharing = [group.id for group in table.groups if not table.per_node or group.id <= len(table.groups[0].replicas)]
     held = Counter(name for group in table.groups if group.id in sharing for name in group.replicas)
     if idle := sorted(set(table.slots) - set(sharing)):
-        yield f"group {idle[0]} has slots, though there are only {counted(len(held), 'node')} to lead one each"
+        nodes = counted(len(held), "node")
+        yield f"group {idle[0]} has slots, though there are only {nodes} to lead one each: {', '.join(held)}"
     led = Counter(node for node, replica in _leaders(replicas) if replica.group in sharing)
     counts = {"slot": {f"group {group}": table.slots.count(group) for group in sharing}}
     if not has_zones:
@@ -156,7 +160,8 @@ def _uneven(table: Table, replicas: Replicas, *, has_zones: bool, avoids: bool) 
         least = min(count, key=count.__getitem__)
         most = max(count, key=count.__getitem__)
         if count[most] - count[least] > 1:
-            yield f"{most} has {counted(count[most], what)} and {least} has {count[least]}"
+            source = f", says {table.node}" if what == "slot" else ""
+            yield f"{most} has {counted(count[most], what)} and {least} has {count[least]}{source}"
 
 
 def _unequal(replicas: Replicas) -> Iterator[str]:

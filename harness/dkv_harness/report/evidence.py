@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from itertools import islice
+from math import inf
 
 from dkv_harness.history.operations import Operation
 from dkv_harness.history.records import Check, Validity
@@ -36,12 +37,13 @@ FORWARDING = "A follower forwards a write to its leader, so a wrong write may be
 def related_operations(recording: Recording, check: Check) -> list[str]:
     """Return lines on the operations that may explain a violation.
 
-    They are the last writes to the violation's key. For a lasting problem, they are the first failures since it began.
+    They are the last writes to the violation's key. For a lasting problem, the first failures since it began follow.
     """
     violations = (each for each in recording.verdict.checks if each.validity is Validity.INVALID)
     if check not in islice(violations, VIOLATIONS_MAX):
         return []
-    operations = _on_key(recording, check) or _first_failures(recording, check)
+    operations = _on_key(recording, check)
+    operations += [each for each in _first_failures(recording, check) if each not in operations]
     roles = [_role(recording, operation) for operation in operations]
     lines = [*map(_line, operations, roles)]
     if recording.header.workload in GROWING and (lacking := _lacking(check)):
@@ -56,14 +58,22 @@ def related_operations(recording: Recording, check: Check) -> list[str]:
 def _on_key(recording: Recording, check: Check) -> list[Operation]:
     """Return the operations of the check's sub-history, plus the last earlier writes to the same key.
 
-    Writes that certainly had no effect are left out.
+    Writes that certainly had no effect are left out. If that leaves none, the key's last operations are returned.
     """
-    if check.key is None or check.time_s is None:
+    if check.key is None:
         return []
-    earlier = [each for each in recording.operations if each.key == check.key and each.invoke_s <= check.time_s]
+    until_s = inf if check.time_s is None else check.time_s
+    earlier = [each for each in recording.operations if each.invoke_s <= until_s and _touches(each, check.key)]
     writes = [each for each in earlier if each.f not in READS and each.type != "fail"][-SHOWN_MAX:]
+    writes = writes or earlier[-SHOWN_MAX:]
     proof = {(each.process, each.invoke_s) for each in summary.story(check)}
     return [each for each in earlier if each in writes or (each.process, each.invoke_s) in proof]
+
+
+def _touches(operation: Operation, key: str) -> bool:
+    """Whether the operation is on ``key``, or is a transaction with a step that changes it."""
+    steps = operation.value if operation.f == "txn" and isinstance(operation.value, list | tuple) else ()
+    return operation.key == key or any(f != "r" and its == key for f, its, _ in steps)
 
 
 def _lacking(check: Check) -> str:

@@ -26,8 +26,9 @@ from dkv_harness.checker.counts import NAME, Answers
 from dkv_harness.cluster.access.exchange import Unanswered, exchange
 from dkv_harness.errors import Undecided
 from dkv_harness.faults.plan.plan import Plan
-from dkv_harness.history.records import Check, Validity
+from dkv_harness.history.records import Check
 from dkv_harness.systems.supervised.dkv import DkvSystem
+from dkv_harness.workloads.key_log import KeyLog
 from dkv_harness.workloads.side_client import Exercised, RunContext, SideClient
 from dkv_harness.workloads.unexpected import Errors
 
@@ -35,6 +36,7 @@ JOBS = "count/{jobs}/"
 DONE = "count/{done}/"
 STEP = "count/step"
 TREE = "count/tree/"
+EXPIRED = "count/expired/"
 IDLE = f"{JOBS}idle/"
 IDLE_KEYS = 10_100
 """The number of filler keys in the middle of the prefix ``JOBS``, between the two places where the moving job key can
@@ -76,6 +78,9 @@ PAUSE_S = 0.04
 """The mean pause after a request. The clients together then make about 200 requests a second."""
 LEVELS: tuple[ReadLevel, ...] = ("linearizable", "linearizable", "strong")
 
+Request = tuple[str, str, Callable[[AsyncClient], Awaitable[None]]]
+"""The main key or prefix of a request, what it does in words, and the function that sends it."""
+
 
 def folder_at(step: int) -> str:
     """Return the folder that holds the job key after transaction number ``step``.
@@ -99,6 +104,7 @@ class Counts(SideClient):
         self._rng = random.Random(f"dkv-counts {plan.seed}")
         self._numbers = count()
         self.answers = Answers(clock)
+        self._log = KeyLog(NAME, clock)
         self._errors = Errors("counts", self._report)
         self._violation: Check | None = None
 
@@ -117,14 +123,28 @@ class Counts(SideClient):
     async def run(self, context: RunContext) -> None:
         with suppress(TimeoutError):
             async with asyncio.timeout(self._plan.duration_s - self._clock()), asyncio.TaskGroup() as group:
-                group.create_task(self._repeat(self._move_job))
-                for mover in range(MOVERS):
-                    group.create_task(self._repeat(partial(self._move_to_and_fro, *_ends(mover))))
-                group.create_task(self._repeat(self._fill_cache))
-                group.create_task(self._repeat(self._count_jobs))
-                group.create_task(self._repeat(self._list_jobs, self._read_tree))
-                group.create_task(self._repeat(self._get_step))
-                group.create_task(self._repeat(self._await_step, self._await_change, self._await_expiry))
+                for requests in self._clients():
+                    group.create_task(self._repeat(*requests))
+
+    def _clients(self) -> list[list[Request]]:
+        """Return the requests from which each client chooses."""
+        movers: list[list[Request]] = [
+            [(first, f"move to {last}", partial(self._move_to_and_fro, first, last))]
+            for first, last in map(_ends, range(MOVERS))
+        ]
+        return [
+            [(STEP, "transaction", self._move_job)],
+            *movers,
+            [(CACHE, "fill", self._fill_cache)],
+            [(JOBS, "count", self._count_jobs)],
+            [(JOBS, "list", self._list_jobs), (TREE, "count and list", self._read_tree)],
+            [(STEP, "get and count", self._get_step)],
+            [
+                (DONE, "wait and count", self._await_step),
+                (STEP, "wait and count", self._await_change),
+                (EXPIRED, "set, wait, count and list", self._await_expiry),
+            ],
+        ]
 
     def online_checks(self) -> list[Check]:
         return [self._violation or self.answers.check()]
@@ -133,14 +153,14 @@ class Counts(SideClient):
         return Exercised(inconclusive=self._errors.counts)
 
     def _report(self, sentence: str) -> None:
-        if self._violation is None:
-            self._violation = Check(name=NAME, validity=Validity.INVALID, sentence=sentence, time_s=self._clock())
+        self._violation = self._violation or self._log.violation(sentence)
 
-    async def _repeat(self, *requests: Callable[[AsyncClient], Awaitable[None]]) -> None:
+    async def _repeat(self, *requests: Request) -> None:
         async with self._system.session(self._system.nodes, TIMEOUT_S) as client:
             while self._clock() < self._plan.duration_s:
-                with self._errors.judging(), suppress(Unanswered):
-                    await self._rng.choice(requests)(client)
+                key, action, send = self._rng.choice(requests)
+                with self._errors.judging(), suppress(Unanswered), self._log.sending({key: action}):
+                    await send(client)
                 await asyncio.sleep(self._rng.uniform(0, 2 * PAUSE_S))
 
     async def _move_job(self, client: AsyncClient) -> None:
@@ -164,7 +184,7 @@ class Counts(SideClient):
         for first in range(0, CACHE_KEYS, BATCH_KEYS):
             if (ttl_s := end_s - self._clock()) > WAIT_S:
                 sets = [Set(f"{CACHE}{first + number}", "", ttl=ttl_s) for number in range(BATCH_KEYS)]
-                with self._errors.judging():
+                with self._errors.judging(), self._log.sending({CACHE: f"set {BATCH_KEYS} keys"}):
                     await client.batch(sets, idempotent=False)
 
     async def _count_jobs(self, client: AsyncClient) -> None:
@@ -226,7 +246,7 @@ class Counts(SideClient):
             await self._count_done(client)
 
     async def _await_expiry(self, client: AsyncClient) -> None:
-        prefix = f"count/expired/{next(self._numbers)}/"
+        prefix = f"{EXPIRED}{next(self._numbers)}/"
         await client.set(f"{prefix}folder/key", "", ttl=WAIT_S / 4)
         if await self._wait(f"{prefix}folder/key", "until=gone"):
             self.answers.expect("count", prefix, await client.count(prefix), 0)

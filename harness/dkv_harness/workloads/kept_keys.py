@@ -47,6 +47,7 @@ class KeptKeys(SideClient):
         self._is_kept = False
         self._batches: list[Batch] = []
         self._violations: list[Check] = []
+        self._failed_key = PREFIX
         self._errors = Errors(NAME, self._report)
 
     async def prepare(self, context: RunContext) -> None:
@@ -74,22 +75,25 @@ class KeptKeys(SideClient):
             for number in count():
                 folder = f"{PREFIX}{writer}/{number // BATCHES_PER_FOLDER}/"
                 keys = [f"{folder}{place}" for place in rng.sample(range(KEYS), rng.randint(1, KEYS))]
-                batch = Batch({key: None if rng.random() < 0.2 else str(number) for key in keys})
+                values = {key: None if rng.random() < 0.2 else str(number) for key in keys}
+                batch = Batch(values, sent_s=self._clock())
                 self._batches.append(batch)
-                batch.end = await self._send(client, batch, is_transaction=rng.random() < 0.5)
+                await self._send(client, batch, is_transaction=rng.random() < 0.5)
                 await asyncio.sleep(rng.uniform(0, 2 * PAUSE_S))
 
-    async def _send(self, client: AsyncClient, batch: Batch, *, is_transaction: bool) -> EventType:
+    async def _send(self, client: AsyncClient, batch: Batch, *, is_transaction: bool) -> None:
         commands = [Delete(key) if value is None else Set(key, value) for key, value in batch.values.items()]
         try:
             await (client.txn().then(*commands).commit() if is_transaction else client.batch(commands))
         except DkvError as error:
+            batch.end = EventType.FAIL if error.outcome is Outcome.NOT_APPLIED else EventType.INFO
+            self._failed_key = min(batch.values)
             self._errors.judge(error)
-            return EventType.FAIL if error.outcome is Outcome.NOT_APPLIED else EventType.INFO
-        return EventType.OK
+        else:
+            batch.end = EventType.OK
 
     def _report(self, sentence: str) -> None:
-        self._violations.append(Check(name=NAME, validity=Validity.INVALID, sentence=sentence, time_s=self._clock()))
+        self._violations.append(versions.violation(self._batches, sentence, self._failed_key))
 
     def online_checks(self) -> list[Check]:
         return self._violations[:1]

@@ -13,11 +13,12 @@ from contextlib import AsyncExitStack, suppress
 from itertools import count
 
 from dkv.client import AsyncClient, AsyncMirror, Delete, DkvError, Set, UpgradePending
-from dkv_harness.checker.mirrors import FOLDERS, NAME, PREFIX, Snapshots, batch_of
+from dkv_harness.checker.mirrors import FOLDERS, NAME, PREFIX, Snapshot, batch_of, flaws
 from dkv_harness.errors import Undecided
 from dkv_harness.faults.plan.plan import Plan
 from dkv_harness.history.records import Check, Validity
 from dkv_harness.systems.supervised.dkv import DkvSystem
+from dkv_harness.workloads.key_log import KeyLog, writes
 from dkv_harness.workloads.side_client import Exercised, RunContext, SideClient
 from dkv_harness.workloads.unexpected import Errors
 
@@ -50,8 +51,10 @@ class Mirrors(SideClient):
         self._clock = clock
         self._is_sharded = is_sharded
         self._rng = random.Random(f"dkv-mirrors {plan.seed}")
-        self._snapshots = Snapshots(is_sharded=is_sharded)
-        self._errors = Errors("mirrors", lambda sentence: self._snapshots.note(sentence, clock()))
+        self._log = KeyLog(NAME, lambda: clock() if self._mirrors else 0.0)  # Batch 0 precedes the clock's start.
+        self._errors = Errors("mirrors", self._report)
+        self._snapshots = 0
+        self._violation: Check | None = None
         self._mirrors: dict[str, AsyncMirror] = {}
         self._tasks: list[asyncio.Task[None]] = []
         self._open = AsyncExitStack()
@@ -60,7 +63,7 @@ class Mirrors(SideClient):
         """Write batch 0, and load the mirrors. Raises ``Undecided``."""
         client = await self._open.enter_async_context(self._client())
         try:
-            await _write(client, 0, FOLDERS)
+            await self._write(client, 0, FOLDERS)
             for number in range(1, MIRRORS + 1):
                 self._mirrors[f"mirror {number}"] = await self._open.enter_async_context(client.mirror(PREFIX))
         except UpgradePending:
@@ -72,10 +75,16 @@ class Mirrors(SideClient):
 
     async def _judge(self, name: str, mirror: AsyncMirror) -> None:
         snapshot = mirror.snapshot()
-        with self._errors.judging():  # The mirror has ended, which ``finish`` reports.
+        # After an error the mirror has ended, which ``finish`` reports.
+        with self._errors.judging(), self._log.sending({PREFIX: f"follow by {name}"}):
             while True:
-                self._snapshots.judge(name, snapshot, self._clock())
+                self._snapshots += 1
+                for key, sentence in flaws(name, snapshot, is_sharded=self._is_sharded):
+                    self._report(sentence, key)
                 snapshot = await mirror.wait(snapshot)
+
+    def _report(self, sentence: str, key: str | None = None) -> None:
+        self._violation = self._violation or self._log.violation(sentence, key)
 
     async def run(self, context: RunContext) -> None:
         if not self._mirrors:
@@ -84,7 +93,7 @@ class Mirrors(SideClient):
             async with asyncio.timeout(self._plan.duration_s - self._clock()), self._client() as client:
                 for number in count(1):
                     with self._errors.judging():
-                        await _write(client, number, self._draw_folders())
+                        await self._write(client, number, self._draw_folders())
                     await asyncio.sleep(self._rng.uniform(0, 2 * PAUSE_S))
 
     def _draw_folders(self) -> Sequence[str]:
@@ -97,7 +106,8 @@ class Mirrors(SideClient):
         return FOLDERS
 
     def online_checks(self) -> list[Check]:
-        return [self._snapshots.check()] if self._mirrors else []
+        valid = Check(name=NAME, validity=Validity.VALID, detail={"snapshots": self._snapshots})
+        return [self._violation or valid] if self._mirrors else []
 
     def exercised(self) -> Exercised:
         return Exercised(inconclusive=self._errors.counts)
@@ -109,20 +119,21 @@ class Mirrors(SideClient):
         that check.
         """
         behind = list(self._mirrors)
-        has_scanned = False
+        difference: tuple[str, str] | None = None
         give_up = self._clock() + BOUND_S
         async with self._client() as client:
             while behind and self._clock() < give_up:
-                with self._errors.judging():
+                with self._errors.judging(), self._log.sending({PREFIX: "scan"}):
                     stored = {item.key: item.value async for item in client.scan(PREFIX)}
-                    has_scanned = True
                     behind = [name for name in behind if self._is_behind(self._mirrors[name], stored)]
+                    difference = _difference(self._mirrors[behind[0]].snapshot(), stored) if behind else None
                 await asyncio.sleep(POLL_S)
-        if behind and not has_scanned:
+        if behind and difference is None:
             return [Check(name=NAME, validity=Validity.UNKNOWN, sentence="the mirrors' keys could not be scanned")]
-        if behind:
+        if difference is not None:
+            key, values = difference
             sentence = f"{behind[0]} differed from a scan for {BOUND_S:g} s, although all nodes were healthy"
-            self._snapshots.note(sentence, self._clock())
+            self._report(f"{sentence}: {values}", key)
         return []
 
     @staticmethod
@@ -142,7 +153,13 @@ class Mirrors(SideClient):
     def _client(self) -> AsyncClient:
         return self._system.session(self._system.nodes, TIMEOUT_S)
 
+    async def _write(self, client: AsyncClient, number: int, folders: Sequence[str]) -> None:
+        values = batch_of(number, folders)
+        with self._log.sending(writes(values)):
+            await client.batch([Delete(key) if value is None else Set(key, value) for key, value in values.items()])
 
-async def _write(client: AsyncClient, number: int, folders: Sequence[str]) -> None:
-    writes = batch_of(number, folders)
-    await client.batch([Delete(key) if value is None else Set(key, value) for key, value in writes.items()])
+
+def _difference(snapshot: Snapshot, stored: Snapshot) -> tuple[str, str]:
+    """Return the first key in which a mirror differs from the store, and a text with both values."""
+    key = min(key for key in snapshot.keys() | stored.keys() if snapshot.get(key) != stored.get(key))
+    return key, f"it had {snapshot.get(key)!r} for {key}, and the scan {stored.get(key)!r}"

@@ -75,6 +75,7 @@ class Order:
                 "revisions went back, so what was acknowledged is gone",
                 key=key,
                 time_s=write.time_s,
+                last_operations=tuple(f"write of {each.describe()}" for each in (before, write)),
             )
         if revision > self.newest.revision:
             self.newest = write

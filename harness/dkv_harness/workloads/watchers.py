@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 
@@ -25,6 +26,7 @@ BOUND_S = 20.0
 WRITE_S = 5.0
 """The timeout of one attempt to write the last key."""
 POLL_S = 0.1
+SHOWN_MAX = 8
 
 Watch = Callable[[str], AbstractAsyncContextManager[AsyncIterator[Change]]]
 """Opens a watch on a prefix, at whichever node the system's own client chooses, and yields its changes."""
@@ -86,11 +88,15 @@ class Watchers(SideClient):
     async def _check(self, client: Client, operations: Sequence[Operation]) -> Check:
         """Write ``LAST_KEY``, wait for the watchers, and check what they received. Call it after all other writes."""
         give_up = self._clock() + BOUND_S
-        while self._clock() < give_up:
+        attempts: deque[str] = deque(maxlen=SHOWN_MAX)
+        while (sent_s := self._clock()) < give_up:
+            attempt = f"{sent_s:.3f} s  {LAST_KEY}  write done"
             try:
                 await client.write(LAST_KEY, "done")
+                attempts.append(f"{attempt} → ok")
                 break
-            except NotApplied, Unknown:
+            except (NotApplied, Unknown) as error:
+                attempts.append(f"{attempt} → {error.code}")
                 await asyncio.sleep(POLL_S)
         await asyncio.wait(self._tasks, timeout=max(give_up - self._clock(), POLL_S))
         late = [each for each, task in zip(self._watchers, self._tasks, strict=True) if not task.done()]
@@ -104,7 +110,14 @@ class Watchers(SideClient):
                 f"{late[0].name} did not hear of the last change within {BOUND_S:g} s, although all nodes were healthy"
             )
             last_heard_s = max((heard.time_s for heard in late[0].heard), default=0.0)
-            return Check(name=NAME, validity=Validity.INVALID, sentence=sentence, time_s=last_heard_s)
+            return Check(
+                name=NAME,
+                validity=Validity.INVALID,
+                sentence=sentence,
+                key=LAST_KEY,
+                time_s=last_heard_s,
+                last_operations=tuple(attempts),
+            )
         lag = behind(self._watchers, watched, progress(watched, self._reached, is_sharded=self._is_sharded))
         return lag if lag.validity is Validity.INVALID else replace(check, detail=check.detail | lag.detail)
 

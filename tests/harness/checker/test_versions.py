@@ -53,10 +53,18 @@ def test_a_history_that_the_writes_can_have_made_is_valid(end, versions, stored)
         (FAIL, FIRST, "1", "b", "b is None, but its history ends with '1'"),
     ],
 )
-def test_a_violation_names_its_key(end, versions, stored, key, says):
+def test_a_violation_names_its_key_and_shows_its_writes(end, versions, stored, key, says):
     found = judged(end, versions, stored)
     assert (found.validity, found.key) == (Validity.INVALID, key)
     assert says in found.sentence
+    assert found.last_operations[0].endswith(f"{key}  set to 1 → ok")
+
+
+def test_the_writes_that_are_shown_end_with_the_one_at_fault():
+    batches = [Batch({"a": str(number)}, OK if number == 20 else FAIL, sent_s=number) for number in range(40)]
+    found = check(batches, [], {})
+    assert (found.time_s, len(found.last_operations)) == (20, 8)
+    assert found.last_operations[-1] == "20.000 s  a  set to 20 → ok"
 
 
 def test_a_run_without_an_acknowledged_write_proves_nothing():

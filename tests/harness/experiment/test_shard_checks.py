@@ -30,9 +30,9 @@ def test_a_healthy_sharded_cluster_passes_the_final_checks() -> None:
 @pytest.mark.parametrize(
     ("node", "change", "said"),
     [
-        ("n2", {"prepared": 1}, "group 2 still holds keys for 1 prepared transaction"),
-        ("n2", {"slots": 65}, "group 2 owns 65 slots, and the table gives it 64"),
-        ("n2", {"role": "follower"}, "group 2 has 0 leaders"),
+        ("n2", {"prepared": 1}, "group 2 still holds keys for 1 prepared transaction, says its leader n2"),
+        ("n2", {"slots": 65}, "group 2 owns 65 slots, and the table gives it 64 (its leader is n2)"),
+        ("n2", {"role": "follower"}, "group 2 has 0 leaders among n2, n3, n4"),
         ("n2", {"voters": ("n2", "n3")}, "the voters of group 2 are n2, n3, and the table names n2, n3, n4"),
         ("n4", {"group": 3}, "group 3 is open at n1, n3, n4, n5, and the table names n1, n3, n5"),
         ("n3", {"digest": "other"}, "in group 2 n3 and n2 hold different data at index 7"),
@@ -45,7 +45,7 @@ def test_a_faulty_replica_fails_the_final_shard_checks(node: str, change: dict[s
 
 def test_uneven_slot_counts_fail_the_check_unless_balancing_is_off() -> None:
     uneven = replace(TABLE, slots=(2, *TABLE.slots[1:]))
-    said = "group 2 has 65 slots and group 1 has 63"
+    said = "group 2 has 65 slots and group 1 has 63, says n1"
     assert said in flaws(at_rest(uneven, samples(), 60))
     assert said not in flaws(at_rest(replace(uneven, balance=False), samples(), 60))
 
@@ -63,7 +63,7 @@ def test_uneven_leadership_passes_the_check_while_the_balancer_avoids_a_node() -
         (10, 2, 3, ""),
         (8, 2, 1, ""),
         (10, 2, 2, "slot 0 belongs to group 1 and, says n1, to group 2 in epoch 2"),
-        (10, 2, 1, "the epoch of slot 0 fell from 2 to 1 with version 10 of the table"),
+        (10, 2, 1, "the epoch of slot 0 fell from 2 to 1 with version 10 of the table, say n1 and n1"),
     ],
 )
 def test_the_slot_epoch_check_rejects_a_decrease_but_tolerates_an_outdated_table(

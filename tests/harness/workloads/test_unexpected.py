@@ -7,6 +7,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from dkv_harness.chaos.shard_audit import ShardAudit
 from dkv_harness.workloads.counts import Counts
+from dkv_harness.workloads.kept_keys import KeptKeys
 from dkv_harness.workloads.mirrors import Mirrors
 
 from dkv.errors import BadRequest, Compacted, NoLeader
@@ -17,7 +18,7 @@ PLAN = Mock(seed=1, duration_s=1.0)
 
 async def counting(system, clock):
     counts = Counts(system, PLAN, clock)
-    await counts._repeat(lambda client: client.batch([]))
+    await counts._repeat(("count/step", "transaction", lambda client: client.batch([])))
     return counts
 
 
@@ -35,7 +36,14 @@ async def marking(system, clock):
     return audit
 
 
-@pytest.mark.parametrize("work", [counting, mirroring, marking])
+async def keeping(system, clock):
+    kept = KeptKeys(system, PLAN, clock)
+    kept._is_kept = True
+    await kept.run(Mock())
+    return kept
+
+
+@pytest.mark.parametrize("work", [counting, mirroring, marking, keeping])
 @pytest.mark.parametrize(
     ("error", "is_violation", "is_counted"),
     [(NoLeader(""), False, False), (Compacted(""), False, True), (BadRequest(""), True, False)],
@@ -44,9 +52,13 @@ def test_only_an_outage_goes_unmentioned(work, error, is_violation, is_counted):
     async def worked():
         now = asyncio.get_running_loop().time
         began_s = now()
-        system = Mock(session=lambda *_: nullcontext(Mock(batch=AsyncMock(side_effect=error))))
+        client = Mock(batch=AsyncMock(side_effect=error))
+        client.txn().then().commit = client.batch
+        system = Mock(session=lambda *_: nullcontext(client))
         return await work(system, lambda: now() - began_s)
 
     client = run(worked())
-    assert any(check.validity == "invalid" for check in client.online_checks()) == is_violation
+    violations = [check for check in client.online_checks() if check.validity == "invalid"]
+    assert bool(violations) == is_violation
+    assert all(f"  {check.key}  " in check.last_operations[-1] for check in violations)
     assert bool(client.exercised().inconclusive) == is_counted

@@ -212,13 +212,13 @@ async def _grow_and_compare(
         await _bring_back_lost(scenario, lost, first_probe, replaces=replaces)
     with scenario.step("compare", system.nodes, "compare the saved keys at every node"):
         held = {name: await system.contents(name) for name in system.nodes}
-    wrong = [
-        f"{name} has {values.get(key, 'nothing')} for {key}, not {value}"
+    wrong = {
+        f"{name} has {values.get(key, 'nothing')} for {key}, not {value}": key
         for name, values in held.items()
         for key, value in copy.values.items()
         if values.get(key) != value
-    ]
-    scenario.expect(EVERYWHERE, wrong, keys=len(copy.values), nodes=[*held])
+    }
+    scenario.expect(EVERYWHERE, [*wrong], next(iter(wrong.values()), None), keys=len(copy.values), nodes=[*held])
 
 
 async def _bring_back_lost(
@@ -261,7 +261,8 @@ async def _bring_back_lost(
         with scenario.step("end", lost, "kill what is left of the old cluster, so that its clients look for others"):
             await system.kill(lost)
             await _visits(probes, lost)
-    wrong = [f"{each.title} was served by both clusters" for each in probes if len(each.served_by) > 1]
+    both = f"both clusters, {', '.join(lost)} and {', '.join(new)}"
+    wrong = [f"{each.title} was served by {both}" for each in probes if len(each.served_by) > 1]
     wrong += [
         f"{event.node} answered a {event.f} of a client of the new cluster at {event.time_s:.3f} s"
         for event in scenario.events[first_event:]

@@ -91,12 +91,18 @@ class Scenario:
         self._record(kind, nodes, Phase.PROBE)
         self._record(kind, nodes, Phase.HEAL)
 
-    def expect(self, name: str, wrong: Sequence[str], **detail: Any) -> None:
-        """Add a check called ``name``. ``wrong`` has a message for each problem, and the check passes if it
-        is empty.
+    def expect(
+        self, name: str, wrong: Sequence[str], key: str | None = None, time_s: float | None = None, **detail: Any
+    ) -> None:
+        """Add a check called ``name``. ``wrong`` has a message for each problem, and the check passes if it is empty.
+
+        ``key`` and ``time_s`` are those of the first problem, if it concerns a key.
         """
         validity = Validity.INVALID if wrong else Validity.VALID
-        self.checks.append(Check(name=name, validity=validity, sentence="; ".join(wrong[:SHOWN_MAX]), detail=detail))
+        sentence = "; ".join(wrong[:SHOWN_MAX])
+        self.checks.append(
+            Check(name=name, validity=validity, sentence=sentence, key=key, time_s=time_s, detail=detail)
+        )
 
     @asynccontextmanager
     async def load(self, timeout_s: float) -> AsyncIterator[None]:
@@ -163,7 +169,7 @@ class Scenario:
         try:
             await script(self)
         except* StepFailed as group:
-            failures = [str(error) for error in group.exceptions]
+            failures = [f"{error} (the nodes are {', '.join(self.system.nodes)})" for error in group.exceptions]
         self.expect(STEPS, failures, steps=self._steps)
         self._experiment.is_stopped = bool(failures)
 

@@ -79,7 +79,8 @@ async def upgrade(scenario: Scenario, node_command: str | None, layout: Layout) 
             await _shard(scenario, layout)
         await scenario.served()
     longest_s = max(each.return_s - each.invoke_s for each in pair(scenario.events) if each.return_s is not None)
-    scenario.expect(NO_ERROR, errors(scenario.events), longest_operation_s=round(longest_s, 3))
+    key, time_s = next(((each.key, each.time_s) for each in scenario.events if _is_error(each)), (None, None))
+    scenario.expect(NO_ERROR, errors(scenario.events), key, time_s, longest_operation_s=round(longest_s, 3))
 
 
 async def _shard(scenario: Scenario, layout: Layout) -> None:
@@ -97,8 +98,12 @@ def errors(events: Iterable[Event]) -> list[str]:
     return [
         f"a {event.f} of {event.key} ended with {event.error} at {event.time_s:.3f} s"
         for event in events
-        if event.type in (EventType.FAIL, EventType.INFO) and event.error != MISMATCH
+        if _is_error(event)
     ]
+
+
+def _is_error(event: Event) -> bool:
+    return event.type in (EventType.FAIL, EventType.INFO) and event.error != MISMATCH
 
 
 async def _releases(system: DkvSystem) -> dict[str, Release]:
@@ -144,5 +149,7 @@ async def _upgrade_problems(scenario: Scenario, new: Release) -> list[str]:
         async with scenario.system.session(scenario.system.nodes, CLIENT_S) as client:
             await client.txn().compare("upgraded", exists=False).then(Set("upgraded", new.version)).commit()
     except DkvError as error:
-        return [f"the upgraded cluster refuses a transaction: {error}"]
+        return [
+            f"the upgraded cluster refuses a transaction: {error} (the nodes are {', '.join(scenario.system.nodes)})"
+        ]
     return []

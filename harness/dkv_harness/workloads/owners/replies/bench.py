@@ -134,8 +134,9 @@ class Bench(Script):
     async def expect_soon(self, promise: ServicePromise, holds: Callable[[], object], otherwise: str) -> None:
         await expect_soon(self, promise, holds, self._is_served, f"in a fast cluster, {otherwise}")
 
-    def expect_none(self, promise: AnyPromise, objection: str) -> None:
-        self.expect_that(promise, not objection, objection)
+    def expect_none(self, promise: AnyPromise, objection: str, key: str = "") -> None:
+        """Expect no objection of a judge. Pass the ``key`` or lock if the objection does not name it."""
+        self.expect_that(promise, not objection, f"{objection} (concerns {key!r})" if key else objection)
 
     async def ask_rival(self, method: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
         """Call a method of the rival, and note the call for a violation's report."""

@@ -72,7 +72,8 @@ async def overwritten(write: Write, bench: Bench, *, has_partner: bool = False) 
         overwriting = group.create_task(overwrite())
         result = await bench.attempt(write(bench, key, revision))
         is_own_conflict = isinstance(result, CasMismatch | TxnFailed)
-        bench.expect_that(Promise.IDS, not is_own_conflict, f"a write whose condition held raised {result!r}")
+        sentence = f"a write whose condition held raised {result!r} (concerns {key!r})"
+        bench.expect_that(Promise.IDS, not is_own_conflict, sentence)
         _raise_if_unexpected(result)
         await bench.outlast()
         if await rival.get(key) == "old":
@@ -102,7 +103,7 @@ async def counter(bench: Bench) -> None:
             _raise_if_unexpected(results[amount])
     await bench.outlast()
     total = await bench.ask_rival(bench.rival.get, key, default="0")
-    bench.expect_none(Promise.IDS, judges.of_counter(results, int(total)))
+    bench.expect_none(Promise.IDS, judges.of_counter(results, int(total)), key)
 
 
 # Reads

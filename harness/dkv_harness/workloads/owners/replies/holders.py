@@ -130,7 +130,8 @@ class Contest:
             bench.expect_that(Promise.CLIENT_LOCKS, held.is_held, sentence)
         block = Block(who, held, held.token)  # If the lock is already lost, this ends the trial as inconclusive.
         bench.note(f"{who} enters its block", f"token {block.token}")
-        bench.expect_none(Promise.FENCING, judges.of_token(block.token, [each.token for each in self._blocks]))
+        earlier_tokens = [each.token for each in self._blocks]
+        bench.expect_none(Promise.FENCING, judges.of_token(block.token, earlier_tokens), self._name)
         for earlier in self._blocks:
             if earlier.is_open:
                 earlier.is_overtaken = True

@@ -162,7 +162,7 @@ class Replies(Scripted):
         return bench
 
     def _report_trial(self, bench: Bench, broken: Broken) -> None:
-        key = bench.session.key_in(str(broken))
+        key = broken.key or bench.session.key_in(str(broken))
         command = f"{replay_command(str(self._folder), is_violation=True)} --trial {bench.trial.name}"
         lines = shown(broken.evidence, broken.evidence, key, bench.prefix)
         self._report(broken, key, [*lines, f"  repeat only this trial: {command}"])
