@@ -85,6 +85,7 @@ class NodeProfile(msgspec.Struct, frozen=True, kw_only=True):
     ``quota_throttled`` says how often the container had used up that quota.
     """
     fsync_ms: float | None = None
+    fsyncs_per_s: float | None = None
     commit_ms: float | None = None
     """The mean time to commit a log entry. It is None unless the node was a leader."""
     round_trip_ms: float | None = None

@@ -10,6 +10,7 @@ from dkv.api.delays import BODY_BYTES_MAX, REQUESTS_MAX, Delays
 from dkv.api.exchange import DELAY, Exchange
 from dkv.protocol.delays import DELAY_S_MAX, delay_s_for, seconds_in
 from dkv.runtime.metrics import Metrics
+from tests.system.processes import eventually
 
 RENEWAL = {"cmd": "renew", "key": "k", "ttl": 10}
 
@@ -112,9 +113,7 @@ async def test_a_delayed_request_keeps_no_other_out_and_is_refused_as_soon_as_th
     monkeypatch.setattr("dkv.protocol.delays.DELAY_S_MAX", 600)
     async with start_edge(limits=Limits(in_flight_max=1)) as edge:
         delayed = asyncio.create_task(edge.ask("POST", "/", RENEWAL, X_DKV_Delay="600"))
-        async with asyncio.timeout(60):
-            while not edge.server._delays._delayed:
-                await asyncio.sleep(0.001)
+        await asyncio.to_thread(eventually, lambda: len(edge.server._delays._delayed), 1)
         assert (await edge.ask("PUT", "/v1/kv/other", "v")).status == 200
         edge.server.drain()
         assert (await delayed).body["code"] == "SHUTTING_DOWN"

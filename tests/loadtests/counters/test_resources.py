@@ -48,6 +48,7 @@ def test_fsync_commit_lag_and_round_trip_times_are_read_from_a_nodes_metrics():
         resources.note(at_s, usage.in_metrics("n1", metrics.expose("")[0]).readings)
     node = resources.of_node("n1", 0, 1)
     assert (node.fsync_ms, node.commit_ms, node.loop_lag_ms) == (6, 9, 0.02)
+    assert node.fsyncs_per_s == resources.of_node("n1", -5, 5).fsyncs_per_s == 1
     assert node.round_trip_ms == 2, "a majority of five needs the two nearest peers"
 
 

@@ -84,6 +84,14 @@ class _Counter:
             return None
         return (self._at(self._totals_s, to_s) - self._at(self._totals_s, from_s)) / weight
 
+    def weight_per_s(self, from_s: float, to_s: float) -> float | None:
+        """Return how fast the weight grew while there were readings. For fsyncs, that is their number per second."""
+        from_s = max(from_s, self._times_s[0])
+        to_s = min(to_s, self._times_s[-1])
+        if to_s <= from_s:
+            return None
+        return round((self._at(self._weights, to_s) - self._at(self._weights, from_s)) / (to_s - from_s), 3)
+
     def _at(self, points: array[float], time_s: float) -> float:
         """Interpolate between the two readings around a time."""
         times_s = self._times_s
@@ -139,6 +147,7 @@ class Resources:
             return None if value is None else round(factor * value, 3)
 
         memory_bytes = self._memory_bytes[node].during(range(int(from_s), int(to_s) + 1))
+        fsyncs = self._counters.get((Quantity.FSYNC, node))
         return NodeProfile(
             memory_bytes=int(max(memory_bytes)) if memory_bytes else None,
             cpu=mean(Quantity.CPU),
@@ -148,6 +157,7 @@ class Resources:
             quota=mean(Quantity.QUOTA),
             quota_throttled=at_most_all(mean(Quantity.QUOTA_THROTTLED)),
             fsync_ms=mean(Quantity.FSYNC, 1e3),
+            fsyncs_per_s=None if fsyncs is None else fsyncs[""].weight_per_s(from_s, to_s),
             commit_ms=mean(Quantity.COMMIT, 1e3),
             round_trip_ms=mean(Quantity.ROUND_TRIP, 1e3),
             loop_lag_ms=mean(Quantity.LOOP_LAG, 1e3),
