@@ -9,6 +9,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.real_starts]
 
 PROGRAM = """
 import math, socket, ssl, sys, threading, time
+from dkv.client.locking import locks
 from dkv.client.locking.renewals import Renewals, Runner
 from dkv.client.transport import dialling, tls_threads
 
@@ -23,7 +24,7 @@ def probe():
 
 class Lease:
     key, name, ttl_s = None, "l", math.inf
-    renewing = lambda self: (yield object(), 600)
+    renewing = lambda self: (yield locks.renew("l", "me", 10, 7), 600)
     next_at = lambda self, now, error: now if self not in renewals._due else math.inf
     ends_at = lambda self: math.inf
 
