@@ -15,7 +15,6 @@ from collections.abc import Collection
 from typing import Final
 
 from dkv.api.exchange import (
-    DELAY,
     END_TO_END,
     FETCH_SITE,
     HOST,
@@ -36,9 +35,9 @@ KEPT_S: Final = 600
 """How long a browser may cache the answer to a preflight request. Some browsers allow no longer."""
 
 _METHOD: Final = "Access-Control-Request-Method"
-_ALLOWED_HEADERS: Final = ", ".join((*END_TO_END, DELAY, KEEPS_TOKEN, "Last-Event-ID", MORE, PING, TIMEOUT, REQUEST_ID))
+_ALLOWED_HEADERS: Final = ", ".join((*END_TO_END, KEEPS_TOKEN, "Last-Event-ID", MORE, PING, TIMEOUT, REQUEST_ID))
 _EXPOSED_HEADERS: Final = (
-    "Allow, ETag, Location, Retry-After, WWW-Authenticate, X-DKV-Cluster, X-DKV-Delay, X-DKV-Effective-Level, "
+    "Allow, ETag, Location, Retry-After, WWW-Authenticate, X-DKV-Cluster, X-DKV-Delayed, X-DKV-Effective-Level, "
     "X-DKV-Heartbeat, X-DKV-Index, X-DKV-Leader, X-DKV-Mark, X-DKV-Members, X-DKV-More, X-DKV-Node, X-DKV-Ping, "
     "X-DKV-Read-Here, X-DKV-Revision, X-DKV-Shards, X-DKV-Term, X-Request-Id"
 )

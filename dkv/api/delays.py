@@ -12,7 +12,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from dkv.api.exchange import DELAY, Exchange
+from dkv.api.exchange import KEEP_ALIVE, Exchange
 from dkv.protocol import delays
 from dkv.runtime.clock import NEVER, Clock
 
@@ -20,7 +20,7 @@ REQUESTS_MAX: Final = 128
 """This many delayed requests begin at once. More would save little, and hold up other requests for too long."""
 
 BODY_BYTES_MAX: Final = 4096
-"""A larger request is not delayed. It has some fifty renewals, which are worth a log entry of their own."""
+"""A larger body that has arrived is not delayed. It has some fifty renewals, which are worth their own log entry."""
 
 
 class _Delayed(NamedTuple):
@@ -41,7 +41,7 @@ class Delays:
 
     def add(self, exchange: Exchange, begin: Callable[[], None]) -> bool:
         """Return whether the request is delayed. If so, ``begin`` is called later, and must not raise."""
-        delay_s = delays.seconds_in(exchange.header(DELAY))
+        delay_s = delays.allowed_s(exchange.header(KEEP_ALIVE) or "")
         if not delay_s or len(exchange.content or b"") > BODY_BYTES_MAX:
             return False
         self._delayed.append(_Delayed(exchange, delay_s, begin))
@@ -67,7 +67,7 @@ class Delays:
         for exchange, delay_s, begin in delayed:
             waited_s = min(now - exchange.started, delay_s)  # Any more is the latency of a busy node.
             exchange.started += waited_s
-            exchange.reply_headers = f"{delays.HEADER}: {waited_s:.3f}\r\n{members}"
+            exchange.reply_headers = f"{delays.DELAYED_HEADER}: {waited_s:.3f}\r\n{members}"
             begin()
 
     def _end_within(self, seconds: float) -> None:

@@ -22,7 +22,6 @@ from dkv.api.routing import Need, Resource
 from dkv.errors import DkvError, LeaderHint, Outcome
 from dkv.kv.commands import ID_LENGTH_MAX, REVISION_MAX
 from dkv.kv.pages import PAGE_KEYS_MAX
-from dkv.protocol.delays import DELAY_S_MAX
 from dkv.protocol.error_body import FIELDS
 from dkv.protocol.levels import Level
 
@@ -176,10 +175,6 @@ HEADERS: Final[Mapping[str, tuple[Json, str]]] = {
     "X-DKV-More": (
         {"type": "string", "examples": ["1"]},
         "With 1, a watch requires the ends of batches, even in changes that are relayed from another node.",
-    ),
-    "X-DKV-Delay": (
-        {"type": "string", "examples": ["0.25"]},
-        f"The node may delay the request by this many seconds, at most {DELAY_S_MAX:g}, so that it shares a log entry.",
     ),
     "X-DKV-Ping": (
         {"type": "string", "examples": ["1"]},

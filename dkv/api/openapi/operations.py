@@ -58,7 +58,7 @@ CHANGE: Final = (*READ, MembershipRefused, NoSpace)
 """The possible errors of a request that changes the cluster itself, such as a membership change."""
 
 READS: Final = ("X-DKV-Min-Index", "X-DKV-Timeout")
-WRITES: Final = ("Idempotency-Key", "X-DKV-Delay", "X-DKV-Mark", "X-DKV-Timeout")
+WRITES: Final = ("Idempotency-Key", "X-DKV-Mark", "X-DKV-Timeout")
 CONDITIONS: Final = ("If-Match", "If-None-Match")
 
 _SET: Final = {"cmd": "set", "key": "greeting", "val": "hello"}

@@ -1,4 +1,4 @@
-"""Requests with ``X-DKV-Delay`` begin together, and are then served like any other."""
+"""Requests with ``Keep-Alive: delay=`` begin together, and are then served like any other."""
 
 import asyncio
 from types import SimpleNamespace
@@ -7,8 +7,8 @@ import pytest
 
 from dkv.api.admission.limits import Limits
 from dkv.api.delays import BODY_BYTES_MAX, REQUESTS_MAX, Delays
-from dkv.api.exchange import DELAY, Exchange
-from dkv.protocol.delays import DELAY_S_MAX, delay_s_for, seconds_in
+from dkv.api.exchange import KEEP_ALIVE, Exchange
+from dkv.protocol.delays import DELAY_S_MAX, allowed_s, delay_s_for
 from dkv.runtime.metrics import Metrics
 from tests.system.processes import eventually
 
@@ -17,14 +17,14 @@ RENEWAL = {"cmd": "renew", "key": "k", "ttl": 10}
 
 @pytest.mark.parametrize(
     ("text", "seconds"),
-    [(None, 0), ("", 0), ("0.1", 0.1), ("60", DELAY_S_MAX), ("inf", DELAY_S_MAX), ("-1", 0), ("nan", 0), ("soon", 0)],
+    [("", 0), ("0.1", 0.1), ("60", DELAY_S_MAX), ("inf", DELAY_S_MAX), ("-1", 0), ("nan", 0), ("soon", 0)],
 )
 def test_a_delay_is_limited_and_an_invalid_one_is_ignored(text, seconds):
-    assert seconds_in(text) == seconds
+    assert (allowed_s(f"delay={text}"), allowed_s(f"timeout={text}")) == (seconds, 0)
 
 
-@pytest.mark.parametrize(("ttl_s", "delay_s"), [(0.3, 0.01), (3, 0.1), (7.5, 0.25), (3600, 0.25)])
-def test_a_renewal_allows_a_thirtieth_of_its_time_to_live_and_at_most_a_quarter_of_a_second(ttl_s, delay_s):
+@pytest.mark.parametrize(("ttl_s", "delay_s"), [(0.3, 0), (4, 0), (5, 0.15), (7.5, 0.25), (3600, 0.25)])
+def test_a_renewal_allows_at_most_a_thirtieth_of_its_time_to_live_and_a_quarter_of_a_second(ttl_s, delay_s):
     assert delay_s_for(ttl_s) == pytest.approx(delay_s)
 
 
@@ -42,7 +42,7 @@ class Node:
         return SimpleNamespace(cancel=lambda: self.timers.pop(timer))
 
     def ask(self, delay, body=b""):
-        exchange = Exchange("POST", "/", {DELAY: delay}, "r", self.now, Metrics("0").route("/"))
+        exchange = Exchange("POST", "/", {KEEP_ALIVE: f"delay={delay}"}, "r", self.now, Metrics("0").route("/"))
         exchange.content = body
         return self.delays.add(exchange, lambda: self.begun.append(exchange))
 
@@ -67,7 +67,7 @@ def test_all_delayed_requests_begin_when_the_first_delay_ends(node, second, ends
     assert not node.begun
     assert node.fire() == ends_at
     assert [each.started for each in node.begun] == [ends_at, ends_at]
-    assert node.begun[0].reply_headers == f"X-DKV-Delay: {ends_at:.3f}\r\nX-DKV-Members: ab\r\n"
+    assert node.begun[0].reply_headers == f"X-DKV-Delayed: {ends_at:.3f}\r\nX-DKV-Members: ab\r\n"
 
 
 @pytest.mark.plain
@@ -98,13 +98,13 @@ async def test_a_delayed_request_gets_its_usual_reply_with_its_delay_and_the_mem
     start_edge, method, target, body, status
 ):
     async with start_edge() as edge:
-        answer = await edge.ask(method, target, body, X_DKV_Delay="0.05")
+        answer = await edge.ask(method, target, body, Keep_Alive="delay=0.05")
         usual = await edge.ask(method, target, body)
         members = await edge.ask("GET", "/nodes")
     assert (answer.status, usual.status) == (status, status)
-    assert 0.04 <= float(answer.headers["X-DKV-Delay"]) <= 0.05
+    assert 0.04 <= float(answer.headers["X-DKV-Delayed"]) <= 0.05
     assert answer.headers["X-DKV-Members"] == members.headers["X-DKV-Members"] == "0123abcd"
-    assert "X-DKV-Delay" not in usual.headers
+    assert "X-DKV-Delayed" not in usual.headers
 
 
 @pytest.mark.plain
@@ -112,7 +112,7 @@ async def test_a_delayed_request_gets_its_usual_reply_with_its_delay_and_the_mem
 async def test_a_delayed_request_keeps_no_other_out_and_is_refused_as_soon_as_the_node_stops(start_edge, monkeypatch):
     monkeypatch.setattr("dkv.protocol.delays.DELAY_S_MAX", 600)
     async with start_edge(limits=Limits(in_flight_max=1)) as edge:
-        delayed = asyncio.create_task(edge.ask("POST", "/", RENEWAL, X_DKV_Delay="600"))
+        delayed = asyncio.create_task(edge.ask("POST", "/", RENEWAL, Keep_Alive="delay=600"))
         await asyncio.to_thread(eventually, lambda: len(edge.server._delays._delayed), 1)
         assert (await edge.ask("PUT", "/v1/kv/other", "v")).status == 200
         edge.server.drain()

@@ -10,10 +10,10 @@ from msgspec.structs import replace
 
 from dkv.client.kernel.probes import CONFIRMED_INTERVALS_MAX, MEMBERS_INTERVAL_S, MEMBERS_JITTER
 from dkv.client.locking import locks
-from dkv.client.locking.ephemeral import Registration, _KeyLease
-from dkv.client.locking.renewals import LOCK_CREW, Renewals, Runner, _Queue
+from dkv.client.locking.ephemeral import GRID_S, Registration, _KeyLease
+from dkv.client.locking.renewals import LOCK_CREW, Renewals, Runner
 from dkv.errors import Unreachable
-from dkv.protocol.delays import delay_s_for
+from dkv.protocol.delays import allowed_s, delay_s_for
 from tests.dkv.client.model import NODES, A, Run, refusal, reply
 
 RENEWAL = replace(locks.renew("l", "me", 10, 7), delay_s=0.25)
@@ -27,7 +27,7 @@ class Cluster:
         self.latency_s, self.digest, self.listed_at, self.refusals = latency_s, "ab", [], []
 
     def serve(self, send, trace, deliver):
-        delay_s = float(send.request.headers.get("X-DKV-Delay", 0))
+        delay_s = allowed_s(send.request.headers.get("Keep-Alive", ""))
         answer = reply({"token": 7, "ttl": 10, "waited": 0})
         if send.request.path == "/nodes":
             self.listed_at.append(self.run.now)
@@ -35,7 +35,7 @@ class Cluster:
         elif self.refusals:
             answer = reply(*self.refusals.pop())
         if self.digest is not None:
-            answer.headers.update({"x-dkv-delay": str(delay_s), "x-dkv-members": self.digest})
+            answer.headers.update({"x-dkv-delayed": str(delay_s), "x-dkv-members": self.digest})
         self.run.after(delay_s + self.latency_s, partial(deliver, answer))
 
     def renew(self, times):
@@ -49,7 +49,7 @@ class Cluster:
 @pytest.mark.parametrize("latency_s", [0.002, 0.08])
 def test_a_delayed_renewal_causes_no_copy_and_no_search_for_the_leader(addresses, latency_s):
     cluster = Cluster(addresses, latency_s)
-    assert [send.request.headers["X-DKV-Delay"] for send in cluster.renew(10)] == ["0.25"] * 10
+    assert [send.request.headers["Keep-Alive"] for send in cluster.renew(10)] == ["delay=0.25"] * 10
     assert cluster.run.nodes.latencies.of_calls(cluster.run.nodes.routes.group_of(None), "").usual_s == pytest.approx(
         latency_s
     )
@@ -59,7 +59,7 @@ def test_only_the_first_request_of_a_renewal_may_be_delayed():
     cluster = Cluster()
     cluster.refusals = [refusal("NO_LEADER", A)]
     renewals = [send for send in cluster.renew(1) if not send.is_probe]
-    assert ["X-DKV-Delay" in send.request.headers for send in renewals] == [True, False]
+    assert ["Keep-Alive" in send.request.headers for send in renewals] == [True, False]
 
 
 @pytest.mark.parametrize(("digest", "intervals"), [("ab", CONFIRMED_INTERVALS_MAX), (None, 1)])
@@ -73,12 +73,11 @@ def test_the_members_are_fetched_rarely_while_renewals_confirm_them(digest, inte
 
 
 @pytest.mark.parametrize("changed_at", range(20, 70, 7))
-def test_a_change_of_the_members_makes_a_fetch_due_within_one_interval(changed_at):
+def test_a_change_of_the_members_is_fetched_after_the_next_renewal(changed_at):
     cluster = Cluster()
     cluster.run.after(changed_at, partial(setattr, cluster, "digest", "cd"))
     cluster.renew(40)
-    next_renewal_s = 3
-    assert any(changed_at <= at <= changed_at + MEMBERS_INTERVAL_S + next_renewal_s for at in cluster.listed_at)
+    assert any(changed_at <= at <= changed_at + 3.5 for at in cluster.listed_at)
 
 
 @pytest.mark.parametrize("ttl_s", [0.3, 1, 6, 10, 30, 3600])
@@ -90,12 +89,11 @@ def test_a_delayed_renewal_still_comes_within_a_third_of_the_time_to_live_after_
         assert ttl_s / 5 <= lease.next_at(0.0, None) <= ttl_s / 3 - delay_s_for(ttl_s)
 
 
-@pytest.mark.parametrize(("ttl_s", "busy_s", "lacking"), [(10, 0.28, 0), (10, 0.31, 1), (0.3, 0.05, 0), (0.3, 0.07, 1)])
-def test_a_lease_waits_for_a_busy_worker_only_as_much_longer_as_it_was_due_early(ttl_s, busy_s, lacking):
-    queue = _Queue(None, LOCK_CREW)
-    queue.workers, queue.busy_since = 1, {"worker": 0.0}
-    queue.leases.append(SimpleNamespace(ttl_s=ttl_s))
-    assert queue.workers_lacking(busy_s) == lacking
+@pytest.mark.parametrize("ttl_s", [0.3, 1, 2, 3, 4.5, 5, 6, 7.5, 8, 10, 30])
+def test_allowing_a_delay_makes_a_key_renew_at_most_one_step_of_the_grid_earlier(ttl_s):
+    key = _KeyLease(Registration("k", "v", ttl_s), None, 0.0, None, None, None)
+    grid_s = min(GRID_S, ttl_s / 10)
+    assert ttl_s / 3 // grid_s * grid_s - key.next_at(0.0, None) <= (GRID_S if delay_s_for(ttl_s) else 0)
 
 
 class Lease:
@@ -137,3 +135,14 @@ def test_the_wait_in_the_client_shortens_the_delay_and_a_retry_or_a_late_copy_ha
     renew(0.0)
     renew(0.0)
     assert delays_s == [0.25, 0, 0.125, 0, 0, 0.25]
+
+
+def test_a_worker_hangs_only_after_its_delay_and_leases_with_a_shorter_one_have_their_own_workers():
+    renewals = Renewals(None, lambda: 0.0)
+    for ttl_s in (0.3, 1, 5, 10, 60):
+        lease = Lease()
+        lease.ttl_s, renewals._due[lease] = ttl_s, 0.0
+        renewals._enqueue(lease, Runner(None), 0.0)
+    queues = renewals._queues.values()
+    assert [[lease.ttl_s for lease in queue.leases] for queue in queues] == [[0.3, 1], [5], [10, 60]]
+    assert [queue.crew.hangs_after_s - LOCK_CREW.hangs_after_s for queue in queues] == pytest.approx([0, 0.15, 0.25])
