@@ -16,7 +16,7 @@ from dkv_harness.faults.plan.plan import IDLE_FAULTS
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.operations import Operation
 from dkv_harness.report import text
-from dkv_harness.report.evidence import related_operations
+from dkv_harness.report.evidence import _touches, related_operations
 from dkv_harness.report.recording import parse
 from dkv_harness.workloads import key_log
 from dkv_harness.workloads.key_log import KeyLog
@@ -197,3 +197,9 @@ def test_a_log_forgets_its_oldest_keys(monkeypatch):
     with log.sending(dict.fromkeys("abc", "get")):
         lines = [log.violation("wrong", key).last_operations for key in "ac"]
     assert lines == [(), ("0.000 to ? s  c  get → no reply",)]
+
+
+@pytest.mark.parametrize(("key", "is_touched"), [("deleted", True), ("read", False), ("other", False)])
+def test_a_transaction_touches_the_keys_that_it_changes_also_by_a_step_without_a_value(key, is_touched):
+    transaction = Operation(0, "txn", "k1", [["r", "read"], ["d", "deleted"]], 0, 1.0, OK, return_s=1.1)
+    assert _touches(transaction, key) is is_touched
