@@ -26,10 +26,11 @@ OPERATIONS = {
 }
 """The noun for each kind of operation. Any other kind is shown by its own name."""
 LINEARIZABILITY = ("linearizability", "linearizable")
+FAILED_REPLIES = "failed replies"
 
 
 def sentences(recording: Recording) -> list[str]:
-    return [*filter(None, (_work(recording), _faults(recording), _meaning(recording)))]
+    return [*filter(None, (_work(recording), _trials(recording), _faults(recording), _meaning(recording)))]
 
 
 def _work(recording: Recording) -> str:
@@ -48,10 +49,15 @@ def _work(recording: Recording) -> str:
     return f"{who} made {_listed(counts)}{where}."
 
 
+def _trials(recording: Recording) -> str:
+    tried = sum(check.detail.get("tried", 0) for check in recording.verdict.checks if check.name == FAILED_REPLIES)
+    return f"In {counted(tried, 'trial')}, a reply to a Python client was cut, late or lost." if tried else ""
+
+
 def _faults(recording: Recording) -> str:
     faults = recording.faults
     if not faults:
-        return "No fault was recorded."
+        return "No other fault was recorded." if _trials(recording) else "No fault was recorded."
     fired = Counter(band.category or band.kind for band in faults if band.fired)
     if not fired:
         return f"Of {counted(len(faults), 'fault')}, none was seen to take effect."
@@ -68,7 +74,8 @@ def _meaning(recording: Recording) -> str:
         return "Nothing wrong was found, but the run does not show that the system is right." if verdict.checks else ""
     if not any(check.name in LINEARIZABILITY and not check.why_not_run for check in verdict.checks):
         return ""
-    scope = "even under these faults" if any(band.fired for band in recording.faults) else "but no fault tested that"
+    untested = "but no fault of the nodes tested that" if _trials(recording) else "but no fault tested that"
+    scope = "even under these faults" if any(band.fired for band in recording.faults) else untested
     return f"Each answer was one that a single server could have given, {scope}."
 
 

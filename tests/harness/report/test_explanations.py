@@ -11,6 +11,7 @@ from dkv_harness.experiment import checks
 from dkv_harness.faults.catalog import KINDS
 from dkv_harness.faults.descriptions import describe
 from dkv_harness.faults.fault import ClusterShape
+from dkv_harness.faults.plan.workloads import REPLIES
 from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import Operation
 from dkv_harness.history.records import CLAIMS, Check, Validity
@@ -105,3 +106,14 @@ def test_a_report_begins_with_what_was_done_and_what_that_shows(validity, fired,
     assert work == "2 clients and the testbed's own checks made 2 reads and 1 compare-and-set on 1 key."
     assert (of_faults, shown.endswith(meaning)) == (faults, True)
     assert work in text.render(recording).partition("RUN")[0]
+
+
+@pytest.mark.usefixtures("claims")
+def test_a_report_of_failed_replies_does_not_say_that_there_was_no_fault():
+    trials = Check(name=REPLIES.check, validity=Validity.VALID, detail={"tried": 702})
+    verdict = checks.verdict([Check(name="linearizability", validity=Validity.VALID), trials], [], {})
+    assert account.sentences(replace(run_with(Validity.VALID), verdict=verdict))[1:] == [
+        "In 702 trials, a reply to a Python client was cut, late or lost.",
+        "No other fault was recorded.",
+        "Each answer was one that a single server could have given, but no fault of the nodes tested that.",
+    ]
