@@ -15,6 +15,9 @@ import pytest
 from dkv.client import AsyncClient, Client
 from dkv.client.watches.watch_sync import Watch
 
+pytestmark = pytest.mark.filterwarnings("ignore::ResourceWarning")
+"""The alarm can strike between the creation of a socket and its assignment. The collector then closes the socket."""
+
 HEARTBEAT_S = 15
 HEAD = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nX-DKV-Heartbeat: %d\r\n\r\nid: t0\n\n" % HEARTBEAT_S
 HEARTBEAT = b":\n\n"
