@@ -151,7 +151,7 @@ class Handling:
         """
         if self.admission.draining or self.admission.stops_announced:
             response.closes = True
-        if exchange.reply_headers:
+        if exchange.reply_headers and response.status != 401:  # Without a token, nobody may learn of the members.
             response.head += exchange.reply_headers
         self._cors.add_headers(exchange, response)
         now = self._clock.now()

@@ -223,6 +223,15 @@ async def test_a_lagging_node_catches_up_before_it_accepts_or_refuses_an_access_
         assert (await asked).status in ((401,) if was_revoked else (200, 404))
 
 
+@pytest.mark.asyncio
+async def test_a_delayed_request_without_a_token_learns_nothing_of_the_members(start_edge):
+    async with start_edge(policy=policy()) as edge:
+        refused = await edge.ask("PUT", "/v1/kv/a", "v", Keep_Alive="delay=0.01")
+        served = await edge.ask("PUT", "/v1/kv/a", "v", Keep_Alive="delay=0.01", **ROOT)
+    assert (refused.status, "X-DKV-Members" in refused.headers) == (401, False)
+    assert (served.status, "X-DKV-Members" in served.headers) == (200, True)
+
+
 def policy_of_file(token, store):
     """The policy of a node that has just read ``token`` from its token file."""
     tokens = RootTokens(MetTokens())
