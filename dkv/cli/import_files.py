@@ -22,10 +22,10 @@ LINE_BYTES_MAX: Final = 16 * 1024 * 1024
 
 BUFFER_BYTES: Final = 64 * 1024
 
-INCOMPLETE: Final = b'{"incomplete_export":true}'
-"""The last line of an export that has failed or was interrupted.
+INCOMPLETE: Final = b',"incomplete_export":true}'
+"""The end of the last line of an export that has failed or was interrupted.
 
-Every version of ``dkv import`` refuses its field. It is valid JSON, so that a filter such as ``jq`` can pass it on.
+Every version of ``dkv import`` refuses the field. It is in a key's line, because programs expect a key in each line.
 """
 
 LINE_FORM: Final = 'Each line must have the form {"key": "app/colour", "val": "green"}.'
@@ -79,6 +79,11 @@ def _add_encoding(command: Command, line: Line) -> None:
 
 def _is_utf8(raw: bytes) -> bool:
     return raw.decode(errors="ignore").encode() == raw
+
+
+def marked_as_incomplete(line: bytes) -> bytes:
+    """Return a line of an export with the field of ``INCOMPLETE`` added."""
+    return line.removesuffix(b"}\n") + INCOMPLETE + b"\n"
 
 
 def ends_incomplete_export(raw: bytes) -> bool:

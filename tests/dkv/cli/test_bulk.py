@@ -82,22 +82,21 @@ def test_an_interrupted_export_reports_that_it_is_incomplete_and_leaves_whole_li
     node.script = [names, page(node, ITEMS, "t1"), refusal(node, 410, "COMPACTED")]
     exported = run("export", "-n", node.address)
     assert exported.exit_code == 1
-    *lines, last = map(json.loads, exported.stdout.splitlines())
-    assert [line["key"] for line in lines] == ["a", "é", "ü"]
-    assert last == {"incomplete_export": True}
+    assert [json.loads(line)["key"] for line in exported.stdout.splitlines()] == ["a", "é", "ü"]
     assert "It says COMPACTED. The export is incomplete." in exported.stderr
 
-    node.script = [stored(node, 3)]
+    node.script = [stored(node, 2)]
     imported = run("import", "-n", node.address, input=exported.stdout_bytes)
     assert imported.exit_code == 1
-    assert "Line 4 says that the export was incomplete. The lines before it are stored." in imported.stderr
-    assert [command["key"] for command in node.seen[-1].command] == ["a", "é", "ü"]
+    assert "Line 3 says that the export was incomplete. The lines before it are stored." in imported.stderr
+    assert [command["key"] for command in node.seen[-1].command] == ["a", "é"]
 
 
-def test_an_export_that_fails_before_its_first_key_is_not_taken_for_an_empty_one(node: Any) -> None:
+def test_an_export_that_fails_before_its_first_key_is_empty_and_replaces_nothing(node: Any) -> None:
     node.script = [refusal(node, 403, "FORBIDDEN")]
     exported = run("export", "-n", node.address)
-    assert run("import", "-n", node.address, input=exported.stdout_bytes).exit_code == 1
+    assert exported.stdout == ""
+    assert "The file has no keys" in run("import", "--replace", "a", "-n", node.address, input=b"").stderr
 
 
 def line(key: str, **more: Any) -> str:
@@ -199,7 +198,7 @@ def test_a_signal_leaves_whole_lines_and_marks_the_export_as_incomplete(node: An
     assert (child.returncode, errors) == (128 + number, b"")
     lines = (tmp_path / "out").read_bytes().split(b"\n")
     assert lines.pop() == b""
-    assert json.loads(lines.pop()) == {"incomplete_export": True}
+    assert [number for number, line in enumerate(lines, 1) if json.loads(line).get("incomplete_export")] == [len(lines)]
     assert {len(json.loads(line)["val"]) for line in lines} == {1000}
 
 

@@ -138,6 +138,7 @@ def run(node, *words, stdin=FILE):
 
 
 REPLACE = ("--replace", "app/")
+INCOMPLETE = '{"key":"app/z","val":"v","incomplete_export":true}'
 FORM = 'the form {"key": "app/colour", "val": "green"}'
 
 
@@ -155,8 +156,8 @@ FORM = 'the form {"key": "app/colour", "val": "green"}'
         (REPLACE, FILE.encode("latin-1"), 1, "neither UTF-8 nor UTF-16"),
         (REPLACE, line("app/" + "k" * 4093), 1, "more than 4096 bytes"),
         (REPLACE, gzip.compress(FILE.encode(), mtime=0), 1, "gunzip < FILE > ./FILE.dkv.jsonl && dkv import --"),
-        (REPLACE, FILE + '{"incomplete_export":true}\r\n', 1, "Line 4 says that the export was incomplete"),
-        (REPLACE, FILE[:-1] + '{"incomplete_export":true}\n', 1, "Line 3 says that the export was incomplete"),
+        (REPLACE, FILE + INCOMPLETE + "\r\n", 1, "Line 4 says that the export was incomplete"),
+        (REPLACE, FILE[:-1] + INCOMPLETE + "\n", 1, "Line 3 says that the export was incomplete"),
         (REPLACE, "app/host=db1\napp/port=5432\n", 1, FORM),
         (REPLACE, "app:\n  host: db1\n", 1, FORM),
         (REPLACE, '[app]\nhost = "db1"\n', 1, FORM),

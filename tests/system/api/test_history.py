@@ -281,7 +281,7 @@ def test_an_export_refuses_a_past_that_is_unknown_and_says_why(start: Start):
 
     def refusal(prefix: str, time: str) -> str:
         result = dkv("export", prefix, "--at", time, *at, code=1)
-        assert result.stdout == '{"incomplete_export":true}\n'
+        assert result.stdout == ""
         return result.stderr
 
     assert "dkv history on c/ --keep 30d" in dkv("history", "show", "c/a", *at, code=1).stderr
