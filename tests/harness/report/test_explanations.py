@@ -52,12 +52,14 @@ def test_the_tables_of_checks_have_the_lines_that_the_checks_declare(claims):
     ] == []
 
 
-def test_the_tables_of_faults_have_the_family_and_the_line_of_each_kind():
-    tables = re.findall(r"^\| family \| kind \| what it does \|.*\n\|-.*\n((?:\|.*\n)+)", PAGES, re.MULTILINE)
-    rows = []
-    for line in "".join(tables).splitlines():
-        family, name, does = (cell.strip(" `") for cell in line.split("|")[1:4])
-        rows.append((family or rows[-1][0], name, does))
+def test_the_lists_of_faults_have_the_family_and_the_line_of_each_kind():
+    """A line ends before a note in parentheses, or with its sentence."""
+    lists = re.findall(r"^#+ `(\w+)`\n\n((?:- .*\n)+)", PAGES, re.MULTILINE)
+    rows = [
+        (family, *re.match(r"- `(.+?)` (.+?)(?: \(|\. |\.$)", item).groups())
+        for family, items in lists
+        for item in items.splitlines()
+    ]
     assert sorted(rows) == sorted((kind.family, name, kind.does) for name, kind in KINDS.items())
 
 
