@@ -163,7 +163,7 @@ groups:
           severity: warning
         annotations:
           summary: "The history of kept keys in {{ $labels.job }} uses over 70% of its memory."
-          runbook_url: dkv/docs/operations.md#the-history-is-full
+          runbook_url: dkv/docs/history.md#the-history-is-full
 
       - alert: DkvHistoryFull
         expr: max by (job) (max_over_time(dkv_server_trouble{code="history_full"}[1m])) == 1
@@ -171,7 +171,7 @@ groups:
           severity: critical
         annotations:
           summary: "The history in {{ $labels.job }} is full, so sets of kept keys are refused."
-          runbook_url: dkv/docs/operations.md#the-history-is-full
+          runbook_url: dkv/docs/history.md#the-history-is-full
 
       - alert: DkvDiskLow
         expr: dkv_disk_free_bytes < 2 * dkv_kv_memory_bytes + 8 * dkv_disk_reserve_bytes
