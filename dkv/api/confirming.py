@@ -20,7 +20,7 @@ from dkv.runtime.clock import Clock
 from dkv.store.store import Store
 
 CONFIRM_S: Final = 1.0
-"""How long a request waits for the node to confirm its token. It then gets a 503, and can go to another node."""
+"""How long a change waits for the node to confirm its token. It then gets a 503, and can go to another node."""
 
 
 def leave_to_leader(exchange: Exchange, store: Store) -> None:
@@ -72,7 +72,9 @@ class Confirming:
 
     async def _try_to_confirm(self, exchange: Exchange) -> None:
         """Raises only ``NoLeader``. Other errors of the read, such as a redirect, would misinform the client."""
-        deadline = min(exchange.deadline(self._timeout_s), self._clock.now() + CONFIRM_S)
+        deadline = exchange.deadline(self._timeout_s)
+        if exchange.method not in ("GET", "HEAD"):  # A backup or a list of tokens must wait for such a read anyway.
+            deadline = min(deadline, self._clock.now() + CONFIRM_S)
         try:
             await self._guard.catch_up(deadline)
         except NoLeader:

@@ -259,7 +259,6 @@ FOR_THE_LEADER = [
     ("PATCH", "/v1/shards", {"groups": 2}),
     ("POST", "/v1/shards/moves", {"group": 2, "leader": "n3"}),
 ]
-FOR_THIS_NODE = [("POST", "/leave"), ("GET", "/v1/backup"), ("GET", "/v1/tokens")]
 
 
 def lagging_store(leader=None):
@@ -287,11 +286,21 @@ async def test_a_node_that_cannot_confirm_a_token_neither_acts_nor_passes_on_a_r
     async with start_edge(policy=policy()) as leader:
         store = lagging_store(None if leads else leader)
         async with start_edge(store, policy=policy_of_file(ROOTS[0], store), clock=standing_clock()) as edge:
-            for request in FOR_THIS_NODE + FOR_THE_LEADER * leads:
+            for request in [("POST", "/leave"), *FOR_THE_LEADER * leads]:
                 answer = await edge.ask(*request, **ROOT)
                 assert (answer.status, answer.body["outcome"]) == (503, "not_applied"), request
             assert {call.kwargs["deadline"] for call in store.read.mock_calls} == {standing_clock().now() + CONFIRM_S}
             assert store.writes == edge.operations.calls == leader.operations.calls == []
+
+
+@pytest.mark.parametrize("path", ["/v1/backup", "/v1/tokens"])
+async def test_an_admins_read_has_its_whole_timeout_for_confirming_the_token(start_edge, path):
+    store = lagging_store()
+    async with start_edge(store, policy=policy_of_file(ROOTS[0], store), clock=standing_clock()) as edge:
+        answer = await edge.ask("GET", path, **ROOT, X_DKV_Timeout="20")
+        assert (answer.status, answer.body["outcome"]) == (503, "not_applied")
+        assert store.read.call_args.kwargs["deadline"] > standing_clock().now() + 19
+        assert edge.operations.calls == []
 
 
 @pytest.mark.parametrize("asked", [("POST", "/", {"cmd": "incr", "key": "a"}), ("DELETE", "/nodes/n3")])
