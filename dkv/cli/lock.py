@@ -206,7 +206,8 @@ class Run:
         lock_watchdog.adopt_orphans()
         ours, theirs = socket.socketpair()
         with theirs:
-            program = [sys.executable, "-P", lock_watchdog.__file__, str(theirs.fileno())]
+            encoding = f"-Xutf8={sys.flags.utf8_mode}"  # It must encode the command as this process has decoded it.
+            program = [sys.executable, "-P", encoding, lock_watchdog.__file__, str(theirs.fileno())]
             self._watchdog = subprocess.Popen(program, pass_fds=[theirs.fileno()], process_group=0)
         with self._watchdog, ours:
             self._channel = lock_watchdog.Channel(ours)
