@@ -151,7 +151,8 @@ def test_a_follower_that_is_catching_up_passes_the_requests_of_a_new_root_token_
     nodes = cluster(with_root_token(start, tmp_path), 3, "--fault-port", "0")
     leader = leading(nodes)
     follower = next(node for node in nodes if node is not leader)
-    set_faults(follower, "links", {leader.name: {"receive": {"rate_bytes_s": 60_000}}})
+    slow = {"receive": {"rate_bytes_s": 60_000}}
+    set_faults(follower, "links", {node.name: slow for node in nodes if node is not follower})  # Either may lead.
     for number in range(300):  # The follower needs over two minutes for these.
         leader.put(f"large/{number}", os.urandom(15_000).hex())
     new_root = new_root_token()
