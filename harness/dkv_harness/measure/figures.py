@@ -66,14 +66,14 @@ COUNTS_BY_KIND = {
 USAGE = {
     "node_cpu_per_cent": Column("node CPU %", None, _of_busiest_node("cpu", 100)),
     "node_memory_mib": Column("node MiB", None, _of_busiest_node("memory_bytes", 2**-20)),
-    "node_fsyncs_per_s": Column("fsyncs per s", None, _of_busiest_node("fsyncs_per_s", 1)),
 }
-"""The columns on resource usage. Each is the highest of any node: mean CPU, peak memory, and fsyncs."""
+"""The columns on resource usage: the highest mean CPU of any node, and the highest peak memory of any node."""
+FSYNCS = {"node_fsyncs_per_s": Column("fsyncs per s", None, _of_busiest_node("fsyncs_per_s", 1))}
 ELECTIONS = {"elections": Column("elections", None, lambda run: run.elections)}
 """The elections that no command caused. They are what a shorter election timeout costs."""
 TOTALS = ("failed", *ELECTIONS)
 """The columns that a table sums over the rounds, because their median would hide a rare occurrence."""
-COLUMNS = OVERALL | LATENCY_BY_KIND | COUNTS_BY_KIND | USAGE | ELECTIONS
+COLUMNS = OVERALL | LATENCY_BY_KIND | COUNTS_BY_KIND | USAGE | FSYNCS | ELECTIONS
 """The quantities by their names in the CSV file."""
 OF_EVENTS = {
     column.key: f"{column.title} ms" if column.unit is Unit.MS else column.title

@@ -11,6 +11,7 @@ from dkv_harness.measure.figures import (
     COLUMNS,
     COUNTS_BY_KIND,
     ELECTIONS,
+    FSYNCS,
     LATENCY_BY_KIND,
     LIMIT,
     OF_EVENTS,
@@ -74,9 +75,10 @@ def by_kind(curve: Curve) -> list[list[str]]:
 
 def usage(curve: Curve) -> list[list[str]]:
     """Return the table of what the busiest node used, and of elections. It is empty if no node was seen."""
-    if not any(row.spread(column) for row in curve.rows for column in USAGE | ELECTIONS):
+    columns = USAGE | FSYNCS | ELECTIONS
+    if not any(row.spread(column) for row in curve.rows for column in columns):
         return []
-    return _grid(curve, [_cells(curve, row, USAGE | ELECTIONS) for row in curve.rows])
+    return _grid(curve, [_cells(curve, row, columns) for row in curve.rows])
 
 
 def by_name(curve: Curve) -> list[list[str]]:
@@ -304,6 +306,7 @@ def records(curve: Curve) -> Iterator[dict[str, Any]]:
             **_all_event_ranges(curve, row),
             **_ranges(row, ELECTIONS),
             **_repeated_stall_ranges(curve, row),
+            **_ranges(row, FSYNCS),
         }
 
 

@@ -148,6 +148,12 @@ def test_the_columns_for_the_time_without_events_come_after_the_event_columns():
     assert names[names.index("greatest_event_2_command_ms") + 1] == "undisturbed_p50_ms"
 
 
+def test_a_new_column_leaves_the_older_ones_in_their_places():
+    names = [*next(tables.records(curve_of([round_of(30, 40)])))]
+    assert (names.index("node_memory_mib"), names.index("elections")) == (88, 91), "as in 0.18"
+    assert "node_fsyncs_per_s" in names
+
+
 def test_the_overview_chart_shows_the_requirement_the_events_and_the_summary():
     curve = three_or_five()
     overview = charts.overview(curve, "")
