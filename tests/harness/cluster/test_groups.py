@@ -4,11 +4,16 @@ from __future__ import annotations
 
 import dataclasses
 import random
+from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
+from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.configuration import layout, roster
 from dkv_harness.cluster.configuration.layout import ONE_GROUP, UNSAID, Layout
+from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.selectors import select
+from dkv_harness.cluster.verbs import moves
 from dkv_harness.cluster.verbs.moves import is_settled
 from dkv_harness.cluster.views import placement
 from dkv_harness.errors import Refused, UsageError
@@ -18,7 +23,7 @@ from dkv_harness.live.timeline import Timeline
 from dkv_harness.survey import shards
 from dkv_harness.survey.shards import Decision, Group, Move
 from dkv_harness.survey.status import Digest
-from dkv_harness.survey.survey import serves
+from dkv_harness.survey.survey import Member, Survey, serves
 from dkv_harness.survey.wording import changes, headline
 from msgspec.structs import replace
 
@@ -117,3 +122,59 @@ def test_the_group_count_of_a_saved_cluster_layout_can_grow_but_not_shrink() -> 
 
 def test_a_single_group_cluster_is_configured_by_an_environment_variable_rather_than_by_flags() -> None:
     assert (ONE_GROUP.flags("n1"), ONE_GROUP.environment) == ([], {"DKV_GROUPS": "1"})
+
+
+@pytest.fixture
+def command(monkeypatch: pytest.MonkeyPatch) -> Mock:
+    """Takes the place of the request to the leader of group 1."""
+    monkeypatch.setattr(moves, "command", command := Mock(return_value=TABLE))
+    return command
+
+
+def cluster_with(seen: Survey, path: Path) -> Cluster:
+    cluster = Cluster(RunDir(path), random.Random(0), lambda _: None, election_s=0)
+    cluster.survey = lambda **_: seen
+    return cluster
+
+
+def lagging(name: str) -> Survey:
+    """The replicas of this node have applied fewer entries than all others."""
+
+    def member(each: Member) -> Member:
+        if each.name != name:
+            return each
+        replicas = tuple(replace(replica, applied_index=3) for replica in each.status.groups)
+        return dataclasses.replace(each, status=replace(each.status, groups=replicas))
+
+    return dataclasses.replace(survey(), members=tuple(map(member, survey().members)))
+
+
+@pytest.mark.parametrize(
+    ("seen", "name", "target"),
+    [
+        (lagging("n1"), None, "n5"),
+        (lagging("n5"), None, "n1"),
+        (lagging("n5"), "n5", "n5"),
+        (survey(["n5"]), None, "n1"),
+        (survey(["n5"]), "follower", "n1"),
+    ],
+)
+def test_a_groups_leadership_moves_to_the_chosen_node_or_else_to_its_most_advanced_follower(
+    seen: Survey, name: str | None, target: str, command: Mock, tmp_path: Path
+) -> None:
+    said = moves.move_leader(cluster_with(seen, tmp_path), 3, name)
+    assert [call.args[1:4] for call in command.call_args_list] == [
+        ("POST", "/v1/shards/moves", {"group": 3, "leader": target})
+    ]
+    assert said[0].startswith(f"moved the leadership of group 3 to {target} in ")
+
+
+@pytest.mark.parametrize(
+    ("group", "why"), [(2, "group 2 has no other voter that could lead"), (9, "there is no group 9")]
+)
+def test_a_leadership_move_is_refused_if_the_group_is_unknown_or_has_no_follower(
+    group: int, why: str, command: Mock, tmp_path: Path
+) -> None:
+    with pytest.raises(Refused, match=why):
+        moves.move_leader(cluster_with(survey(["n3", "n4"]), tmp_path), group, None)
+    command.assert_not_called()

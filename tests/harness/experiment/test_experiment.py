@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from dkv_harness.errors import Undecided
+from dkv_harness.experiment.command import run_to_end
 from dkv_harness.experiment.experiment import Experiment
 from dkv_harness.experiment.files import RunFiles, load_verdict
 from dkv_harness.history.records import Validity, Verdict
@@ -78,3 +79,39 @@ def test_a_system_that_fails_to_start_is_stopped(tmp_path: Path) -> None:
     with pytest.raises(Undecided):
         conducted(tmp_path, system)
     assert not system.running
+
+
+def test_a_failure_in_nested_task_groups_ends_a_command_as_the_error_itself() -> None:
+    error = Undecided("the checker has died")
+
+    async def work(levels: int) -> None:
+        if not levels:
+            raise error
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(work(levels - 1))
+
+    with pytest.raises(Undecided) as raised:
+        run_to_end(work(3))
+    assert raised.value is error
+
+
+@pytest.mark.parametrize(
+    ("message", "error", "is_logged"),
+    [
+        ("Fatal error on SSL protocol", RuntimeError("unable to perform operation; the handler is closed"), False),
+        ("Fatal error on SSL protocol", RuntimeError("another reason"), True),
+        ("Future exception was never retrieved", ConnectionResetError(), False),
+        ("Future exception was never retrieved", KeyError("n1"), True),
+        ("Task exception was never retrieved", ConnectionResetError(), True),
+        ("Exception in callback", RuntimeError("the handler is closed"), True),
+    ],
+)
+def test_a_command_logs_every_unhandled_error_except_those_of_a_node_that_dies_during_a_tls_connection(
+    message: str, error: Exception, is_logged: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def work() -> None:
+        asyncio.get_running_loop().call_exception_handler({"message": message, "exception": error})
+
+    run_to_end(work())
+    logged = [record.getMessage() for record in caplog.records if record.exc_info and record.exc_info[1] is error]
+    assert logged == [message] * is_logged

@@ -6,6 +6,7 @@ import itertools
 import json
 import re
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from dkv_harness.cli import checking
@@ -107,3 +108,18 @@ def test_format_detection_stays_fast_on_a_million_characters_of_junk(filler: str
     """Quadratic time would be hours, and end the test by its timeout."""
     with pytest.raises(HistoryError, match="not a history that can be read"):
         files.parse(f"{'x' * (filler == '[')}{filler * 1_000_000}x".encode())
+
+
+@pytest.mark.parametrize(("opening", "closing"), [("[", "]"), ('{"a":', "}")], ids=["lists", "maps"])
+def test_a_recursion_error_of_the_checker_is_blamed_on_the_history_only_if_a_value_exceeds_the_depth_limit(
+    opening: str, closing: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def checked(levels: int) -> checking.FileVerdict:
+        (tmp_path / "history").write_text(FORMATS["own"] % f"{opening * levels}1{closing * levels}")
+        return checking.check_file(tmp_path / "history")
+
+    # The depth at which the checker really overflows depends on the interpreter and its stack.
+    monkeypatch.setattr(checking, "judge", Mock(side_effect=RecursionError))
+    assert checked(limits.LEVELS_MAX + 1).trouble == limits.TOO_DEEP
+    with pytest.raises(RecursionError):
+        checked(limits.LEVELS_MAX)

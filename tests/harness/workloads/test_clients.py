@@ -9,12 +9,14 @@ import pytest
 from dkv_harness.faults.plan.plan import PlannedOperation
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.interfaces import Client, NotApplied, Unknown, Version
+from dkv_harness.workloads.by_hand import AsyncStoreClient, StoreClient
 from dkv_harness.workloads.clients import SHORT_TIMEOUT_S, Clients
 from dkv_harness.workloads.large_writes import APART_S, KEY, TIMEOUT_S, press
 from dkv_harness.workloads.node_reads import LastWrite, NodeReads
 from dkv_harness.workloads.operations import Known
 from dkv_harness.workloads.recorder import Recorder
 
+from tests.harness.fake_system import FakeSystem
 from tests.harness.virtual_time import run
 
 
@@ -205,3 +207,34 @@ def test_a_write_burst_sends_the_requested_number_and_size_of_writes_despite_err
     assert [len(value) for _, value in sent] == [1000] * 5
     assert len({value for _, value in sent}) == 5
     assert len(closed) == 5
+
+
+def by_hand(events: list[Event]) -> StoreClient:
+    """The blocking client that a test gets from its cluster, here for a store in memory."""
+    system = FakeSystem(1)
+    run(system.start())
+    return StoreClient(AsyncStoreClient(lambda: system.client(600.0), Recorder(lambda: 0.0, (events.append,))))
+
+
+def test_a_blocking_cas_sets_the_key_only_if_it_has_the_expected_value() -> None:
+    events: list[Event] = []
+    with by_hand(events) as client:
+        assert client.cas("k", None, "a") is True
+        assert client.cas("k", "b", "c") is False
+        assert client.cas("k", "a", "d") is True
+        assert client.get("k") == "d"
+    assert [(e.type, e.value) for e in events if e.f == "cas" and e.type is not EventType.INVOKE] == [
+        (EventType.OK, [None, "a"]),
+        (EventType.FAIL, ["b", "c"]),
+        (EventType.OK, ["a", "d"]),
+    ]
+
+
+def test_a_blocking_delete_removes_the_key_and_tells_whether_it_existed() -> None:
+    events: list[Event] = []
+    with by_hand(events) as client:
+        client.set("k", "a")
+        assert client.delete("k") is True
+        assert client.get("k") is None
+        assert client.delete("k") is False
+    assert [e.value for e in events if e.f == "delete" and e.type is EventType.OK] == [True, False]

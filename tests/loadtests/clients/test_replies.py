@@ -91,3 +91,22 @@ def test_the_read_redirection_header_is_ignored_if_it_appears_in_the_reply_body(
     body = b"\r\nX-DKV-Read-Here: 1"
     head = b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: %d\r\n" % len(body)
     assert usual_reply(head + header + b"\r\n" + body).invites is bool(header)
+
+
+@pytest.mark.parametrize(
+    ("status", "is_ok"), [(0, False), (200, True), (307, True), (399, True), (400, False), (503, False)]
+)
+def test_a_response_is_ok_only_if_a_reply_came_with_a_status_below_400(status: int, is_ok: bool) -> None:
+    assert Response(status, b"", {}).ok is is_ok
+
+
+def test_the_text_of_a_response_is_its_body_as_utf_8_with_invalid_bytes_replaced() -> None:
+    assert Response(200, "grün".encode() + b"\xff", {}).text == "grün\N{REPLACEMENT CHARACTER}"
+
+
+def test_a_header_of_a_response_is_found_in_any_letter_case() -> None:
+    raw = b"HTTP/1.1 200 OK\r\nContent-Type: a/b\r\nContent-Length: 0\r\nX-DKV-Leader: n1\r\n\r\n"
+    for response in (usual_reply(raw), Response.of(200, b"", {"x-dkv-leader": "n1"})):
+        assert "X-DKV-Leader" in response.headers
+        assert "x-dkv-leader" in response.headers
+        assert "X-DKV-Shards" not in response.headers

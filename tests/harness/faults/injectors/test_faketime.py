@@ -7,6 +7,7 @@ import random
 import sys
 import time
 from collections.abc import Sequence
+from contextlib import closing
 from itertools import pairwise
 from pathlib import Path
 
@@ -163,3 +164,20 @@ async def test_a_failed_start_under_libfaketime_mentions_the_library(tmp_path: P
     target = build(ClusterSpec(system=Allergic, nodes=1, port_offset=int(PORT_OFFSET)), tmp_path, kinds=["wall-jump"])
     with pytest.raises(Refused, match="ran under libfaketime"):
         await target.system.start()
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(("which", "left_s"), [(faketime.WALL, 0.0), (faketime.MONOTONIC, 42.0)])
+async def test_healing_restores_the_rate_of_a_clock_and_undoes_its_jumps_unless_it_is_monotonic(
+    which: str, left_s: float, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(faketime, "obstacle", lambda: None)  # The test reads the offsets in the library's place.
+    monkeypatch.setattr(faketime, "SHARED", tmp_path)
+    with closing(faketime.FakeClocks(which)) as clocks:
+        for name in ("n1", "n2"):
+            clocks.entry(name, tmp_path / name)
+            await clocks.clock(name, {which: {"jump_s": 30.0}})
+        await clocks.clock("n1", {which: {"jump_s": 12.0, "rate": 2.0}})
+        await clocks.heal("n1")
+        assert [float((tmp_path / name / "offset").read_text()) for name in ("n1", "n2")] == [left_s, 30.0]
+        assert await clocks.state("n1") == {"clock": {which: {"rate": 1.0, "offset_s": left_s}}}

@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+from unittest.mock import AsyncMock
+
 import pytest
+from dkv_harness.checker.pipelines import Step
+from dkv_harness.cluster.access.exchange import ANONYMOUS
+from dkv_harness.history.events import EventType
 from dkv_harness.interfaces import Mismatch, NotApplied, Unknown, Version
 from dkv_harness.systems import etcd as gateway
 from dkv_harness.systems.clients.dkv_client import as_outcome
+from dkv_harness.systems.clients.dkv_pipeline import DkvPipeliner
 
 from dkv.client import CasMismatch, DkvError, NoLeader, Timeout, UnknownOutcome, Unreachable
 
@@ -80,3 +86,19 @@ def test_etcd_requests_are_encoded_as_json_with_base64_keys_and_values() -> None
 )
 def test_the_version_of_a_key_is_extracted_from_an_etcd_reply(reply: dict[str, object], expected: Version) -> None:
     assert gateway.version_of(reply) == expected
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(
+    ("error", "end"),
+    [(NoLeader("no"), EventType.FAIL), (Unreachable("no"), EventType.FAIL), (after(Timeout("?")), EventType.INFO)],
+)
+async def test_a_pipelined_write_is_recorded_as_failed_only_if_it_was_certainly_not_applied(
+    error: DkvError, end: EventType
+) -> None:
+    client = AsyncMock()
+    client.set.side_effect = error
+    step = Step("k", True, 7, EventType.INVOKE)
+    await DkvPipeliner(client, dict, ANONYMOUS).call(step)
+    client.set.assert_awaited_once_with("k", "7")
+    assert step.end is end
