@@ -10,8 +10,9 @@ from multidict import CIMultiDict
 from dkv.api.exchange import CLUSTER, FORWARDED_BY, KEEPS_TOKEN, MARK, Attempt, Exchange
 from dkv.api.forwarding.repeats import Forwarding, Repeats, may_repeat
 from dkv.api.stamps import Stamp
-from dkv.errors import BadRequest, LeadershipLost, MarkExpired, NoLeader, Timeout
+from dkv.errors import BadRequest, LeadershipLost, MarkExpired, NoLeader, Outcome, Timeout
 from dkv.protocol import auth
+from dkv.protocol.progress import Progress
 from dkv.runtime.metrics import Metrics
 
 METER = Metrics("test").route("/v1/kv/{key}")
@@ -131,3 +132,18 @@ def test_a_write_keeps_the_same_idempotency_id_once_any_attempt_has_an_unknown_o
             if attempt is None:
                 break
             stamp = attempt.stamp
+
+
+def test_after_an_attempt_in_doubt_only_the_commands_of_a_batch_with_a_final_answer_keep_their_outcome():
+    stored = {"val": "v", "revision": 7}
+    mismatch = {"error": "It has another revision.", "code": "CAS_MISMATCH", "outcome": "not_applied"}
+    refused = {"error": "No node leads. Nothing was changed.", "code": "NO_LEADER", "outcome": "not_applied"}
+    lost = {"error": "Another node leads now.", "code": "LEADERSHIP_LOST", "outcome": "unknown"}
+    error = NoLeader("No node leads. Nothing was changed.")
+    error.details["replies"] = [stored, mismatch, refused, lost]
+    progress = Progress()
+    progress.took_effect("An earlier attempt may have been applied.")
+    judged = progress.judge(error)
+    doubted = refused | {"error": "No node leads. An earlier attempt may have been applied.", "outcome": "unknown"}
+    assert judged.outcome is Outcome.UNKNOWN
+    assert judged.details["replies"] == [stored, mismatch, doubted, lost]

@@ -136,3 +136,16 @@ async def test_a_watcher_that_reads_part_of_its_event_counts_as_making_progress(
     stream = Stream(None, transport, None, Caller("", True))
     stream.pause_writing()
     assert [stream.has_read(), stream.has_read()] == [True, False]
+
+
+@pytest.mark.plain
+async def test_a_watcher_that_has_stopped_reading_is_cut_off_and_its_event_is_freed(start_edge, inside, monkeypatch):
+    monkeypatch.setattr("dkv.watch.watchers.STUCK_BEATS", 0)
+    watched = Watched(inside)
+    async with start_edge(watched) as edge, connected(edge, None, 1) as [reader]:
+        reader.sendall(request("GET", "/v1/watch", version="1.0"))
+        await read_until(reader, b"retry:")
+        assert len(edge.server._watches.streams) == 1
+        await watched.set("k", value="~" * VALUE_BYTES)
+        await eventually(lambda: not len(edge.server._watches.streams) and not edge.server.replies_bytes())
+        assert (await read_until(reader, b"never")).count(b"~") < VALUE_BYTES

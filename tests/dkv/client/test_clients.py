@@ -483,3 +483,26 @@ def test_a_lone_surrogate_is_refused_before_anything_is_sent(node: Any, connect:
 def test_bad_addresses_are_refused(connect: Connect, nodes: list[str]) -> None:
     with pytest.raises(ValueError, match=r"127\.0\.0\.1:30001"):
         connect(*nodes)
+
+
+def test_moving_a_replica_names_its_group_and_both_nodes_and_returns_the_reply(node: Any, connect: Connect) -> None:
+    node.script = [ok(node, {"group": 2, "hosts": ["n2", "n4"]})]
+    client = connect(node.address, timeout=PATIENT_S)
+    assert client("move_replica", 2, "n1", "n4") == {"group": 2, "hosts": ["n2", "n4"]}
+    [seen] = node.seen
+    assert (seen.method, seen.path, seen.command) == (
+        "POST",
+        "/v1/shards/moves",
+        {"group": 2, "from": "n1", "to": "n4"},
+    )
+
+
+def test_calls_are_recorded_under_the_process_number_that_the_client_has_then(node: Any, connect: Connect) -> None:
+    events: list[Event] = []
+    face = connect(node.address, timeout=PATIENT_S, history=events.append, process=3)
+    face("get", "k")
+    assert face.client.process == 3
+    face.client.process += 5
+    face("get", "k")
+    assert face.client.process == 8
+    assert [event.process for event in events] == [3, 3, 8, 8]

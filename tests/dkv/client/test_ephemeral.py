@@ -10,8 +10,9 @@ from contextlib import suppress
 import pytest
 
 from dkv.client import AsyncClient, BadArgument, CasMismatch, Client, DkvError, NoLeader, UnknownOutcome
-from dkv.client.locking.ephemeral import Registration
+from dkv.client.locking.ephemeral import Registration, _KeyLease
 from dkv.client.locking.locks import drive
+from dkv.client.locking.renewals import renew_together
 from tests.dkv.client.cancelling import cancel, finish_cleanups
 from tests.dkv.client.conftest import Answer
 from tests.dkv.client.ephemeral_key import Key
@@ -166,3 +167,20 @@ def test_an_ephemeral_key_is_deleted_even_if_its_task_is_cancelled(node, answere
     assert len(node.seen) >= 3
     assert commands(node)[-1] == ("delete", 7)
     assert len({seen.command["id"] for seen in node.seen if seen.command["cmd"] == "set"}) == 1
+
+
+def test_ephemeral_keys_are_renewed_in_one_batch_in_which_only_the_overwritten_key_is_lost(node):
+    registrations = [Registration(name, "v", 600.0) for name in "abc"]
+    for revision, registration in enumerate(registrations, 5):
+        registration.revision = revision
+    leases = [_KeyLease(each, lambda: 0.0, 0.0, None, None, None) for each in registrations]
+    replies = [{"val": None, "found": True, "revision": 5}, TAKEN.body, {"val": None, "found": True, "revision": 7}]
+    node.script = [Answer(body=replies)]
+    with Client(node.address, timeout=60.0) as client:
+        errors = dict(renew_together(leases, lambda call, timeout_s: client._run(call, None, 60.0)))
+    assert errors == dict.fromkeys(leases)
+    [batch] = node.seen
+    assert batch.path == "/?atomic=false"
+    sent = [(each["cmd"], each["key"], each["cas"], each["ttl"]) for each in batch.command]
+    assert sent == [("renew", "a", 5, 600), ("renew", "b", 6, 600), ("renew", "c", 7, 600)]
+    assert [each.is_lost for each in registrations] == [False, True, False]

@@ -6,6 +6,7 @@ import resource
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from datetime import timedelta
 from functools import partial
 
@@ -20,6 +21,7 @@ from dkv.client.requests import calls
 from dkv.client.requests.protocol import Request
 from dkv.client.requests.steps import Done, Failed, Failure, Raise, Send, Wait
 from dkv.client.transport import dialling_aio, pacing, pool_sync
+from dkv.client.transport.dialling import not_connected
 from dkv.client.waits import KeyWait
 from dkv.client.watches.watching import Watching
 from dkv.errors import DkvError, Locked, WaitTimeout
@@ -287,3 +289,18 @@ def test_many_waits_leave_the_last_file_descriptors_to_other_calls(connect, node
     with pytest.raises(DkvError, match="ulimit"):
         client("wait", "k", timeout=0.01)
     assert (client("get", "k"), len(node.seen)) == ("v", 1)
+
+
+NO_PERMIT = Failed(Failure.NOT_SENT, "too many of its waits and watches are connecting", is_local=True)
+
+
+def test_a_thread_that_gets_no_turn_to_connect_fails_without_blaming_the_node():
+    permits = pacing.Permits()
+    with ExitStack() as connecting:
+        for _ in range(pacing.PERMITS):
+            connecting.enter_context(permits.taken(PATIENCE_S))
+        with pytest.raises(pacing.NoPermit) as caught, permits.taken(0.001):
+            pytest.fail("it got a permit that is in use")
+    assert not_connected(caught.value) == NO_PERMIT
+    with permits.taken(PATIENCE_S):
+        pass

@@ -15,6 +15,7 @@ from dkv.cluster.gossip_agent import GossipAgent
 from dkv.config import Config
 from dkv.directory import MemberInfo
 from dkv.errors import StartupError
+from dkv.gossip.agent.names import NotFound
 from dkv.gossip.memberlist.profiles import WAN
 from dkv.gossip.wire.particulars import Address as GossipAddress
 from dkv.protocol.addresses import Address
@@ -134,3 +135,30 @@ async def test_a_node_that_is_shutting_down_does_not_restart_its_agent_after_a_n
     await getattr(node.gossip_agent, end)()
     await node.lose_name()
     assert agents.done == [end, "stop"]
+
+
+@pytest.mark.asyncio
+async def test_a_node_announces_a_new_address_only_when_its_host_name_resolves_to_another(
+    agents: Agents, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    answers = ["127.0.0.1", None, "127.0.0.2", "127.0.0.2", None, "127.0.0.3"]
+    announced = []
+
+    async def ips_of(name: str) -> list[str]:
+        assert name == "n1.example"
+        announced.append(node.gossip_agent.address)
+        answer = answers.pop(0)
+        if not answers:
+            await node.gossip_agent.stop()  # The last answer comes too late.
+        if answer is None:
+            raise NotFound("the name servers do not answer")
+        return [answer]
+
+    monkeypatch.setattr(agent_module, "ips_of", ips_of)
+    monkeypatch.setattr(agent_module, "LOOK_UP_AGAIN_S", 0.0)
+    node = Node(agents, "c1", gossip=Address("0.0.0.0", 7), advertise_gossip=Address("n1.example", 7))
+    await node.gossip_agent.start("first")
+    await asyncio.gather(*node.tasks)
+    assert announced == ["127.0.0.1:7"] * 3 + ["127.0.0.2:7"] * 3
+    assert agents.done == ["start first", "stop", "start 7", "stop"]
+    assert [options.advertise for _, options, _ in agents.made] == [None, ("127.0.0.2", 7)]

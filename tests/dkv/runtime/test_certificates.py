@@ -7,6 +7,7 @@ import time
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, rsa
+from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, Encoding, PrivateFormat
 from dkv_harness.cluster.access.exchange import Credentials
 
 from dkv.client.transport.trust import tls_for
@@ -183,3 +184,12 @@ def test_renewing_a_certificate_keeps_a_host_name_given_only_as_the_common_name(
     made = x509.load_pem_x509_certificate((tmp_path / "n1.pem").read_bytes())
     hosts = made.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     assert hosts.get_values_for_type(x509.DNSName) == ["n1", *kept, "localhost"]
+
+
+def test_an_encrypted_key_is_refused_without_asking_for_its_password(tmp_path, capfd):
+    root = Foreign("root")
+    leaf, key = root.leaf("n1"), tmp_path / "n1-key.pem"
+    key.write_bytes(leaf.key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, BestAvailableEncryption(b"sesame")))
+    with pytest.raises(StartupError, match=r"--tls-key .*n1-key\.pem: the key is encrypted\."):
+        Certificates(bundle(tmp_path / "n1.pem", leaf), key, bundle(tmp_path / "ca.pem", root), "n1")
+    assert capfd.readouterr() == ("", "")

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace as Double
 
 import pytest
 
-from dkv.errors import Busy, NoSpace
+from dkv.errors import Busy, NoSpace, Outcome
 from dkv.kv import counters, features
 from dkv.kv.commands import Batch, Command, Op, encode_batch
 from dkv.kv.sharded import entries
@@ -18,6 +19,7 @@ from dkv.kv.versions.notes import Retentions
 from dkv.kv.versions.rules import Rule, Rules
 from dkv.raft.contracts import Entry
 from dkv.raft.messages import REGULAR
+from dkv.sharding.history_rules import HistoryRules
 from dkv.store.quota import Limit
 from dkv.store.versions_quota import VersionsQuota, sets_kept_key
 
@@ -150,3 +152,31 @@ async def test_an_idle_leader_writes_the_time_once_a_minute_if_only_versions_exp
         await inside.turn()
         await inside.turn()
     assert entries_per_minute <= inside.replica.last_index - before < 2 * entries_per_minute
+
+
+def history_rules(inside, confirm) -> HistoryRules:
+    """Those of a cluster of one node. ``confirm`` is called before each reading of the rules."""
+
+    async def nobody(*arguments):
+        return []
+
+    async def raise_level(*arguments):
+        return False
+
+    routing = Double(home=Double(store=inside.store), table=Double(groups={}), clock=inside.clock, confirm=confirm)
+    sharding = Double(routing=routing, revocation=Double(not_caught_up=nobody), wall_ms=lambda: inside.wall_ms)
+    return HistoryRules(sharding, raise_level)
+
+
+@pytest.mark.parametrize("theirs", [Rules(), Rules({"d/": Rule(7_200_000, None)})], ids=["stopped", "changed"])
+@pytest.mark.asyncio
+async def test_a_new_history_rule_does_not_overwrite_what_another_admin_has_made_of_it_meanwhile(inside, theirs):
+    async def confirm(deadline):
+        if "d/" in rules.rules_in(inside.store.system()).by_prefix:
+            await write(inside, Command(Op.SET, rules.KEY, rules.encode(theirs)))
+
+    await turn_on(inside)
+    with pytest.raises(Busy, match=r"Another admin is changing the rules of the history\. Changes may be") as caught:
+        await history_rules(inside, confirm).keep("d/", 3_600_000, inside.soon(600))
+    assert (caught.value.outcome, caught.value.retry_after_s) == (Outcome.UNKNOWN, 1.0)
+    assert rules.rules_in(inside.store.system()) == theirs

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from dkv.errors import Busy, NoSpace, Outcome
+from dkv.errors import Busy, LeadershipLost, NoSpace, Outcome
 from dkv.kv import features, locks
 from dkv.kv.commands import Batch, Command, Op, encode_batch
 from dkv.kv.sharded import entries as steps
@@ -115,3 +115,16 @@ async def test_a_burst_of_writes_near_the_quota_is_partly_refused_as_busy(inside
     burst = [write(inside, Command(Op.SET, f"k{number}", "v" * 2**20)) for number in range(8)]
     outcomes = await asyncio.gather(*burst, write(inside, DELETE), return_exceptions=True)
     assert [type(outcome) for outcome in outcomes] == [list] * 4 + [Busy] * 4 + [list]
+
+
+@pytest.mark.asyncio
+async def test_a_write_with_an_id_at_a_full_store_is_in_doubt_if_leadership_is_lost_before_its_recheck(
+    inside: Inside,
+) -> None:
+    """An earlier attempt may still be applied, so the store's being full is no answer."""
+    inside.store.quota.follow(1000, LIMIT)
+    inside.replica.refusal = LeadershipLost("Another node leads now.")
+    with pytest.raises(LeadershipLost) as caught:
+        await write(inside, ONCE)
+    assert caught.value.outcome is Outcome.UNKNOWN
+    assert inside.store.pending == 0
