@@ -7,7 +7,9 @@ import gc
 import os
 import re
 import shlex
+import shutil
 import signal
+import subprocess
 import sys
 import zlib
 from collections.abc import Iterator, Sequence
@@ -147,6 +149,15 @@ def pytest_unconfigure() -> None:
 def pytest_runtestloop() -> None:
     """A pytest that a test starts must not take this run's options: with ``--basetemp`` it would delete our files."""
     os.environ.pop("PYTEST_ADDOPTS", None)
+
+
+@pytest.fixture
+def latin_1(tmp_path: Path) -> dict[str, str]:
+    """The environment of a user whose locale has the encoding ISO 8859-1."""
+    if not (shutil.which("localedef") and Path("/usr/share/i18n/locales/de_DE").exists()):
+        pytest.skip("needs localedef and the package locales")
+    subprocess.run(["localedef", "-i", "de_DE", "-f", "ISO-8859-1", tmp_path / "de_DE"], timeout=120, check=True)
+    return {"LOCPATH": str(tmp_path), "LC_ALL": "de_DE", "PYTHONUTF8": "", "PYTHONIOENCODING": ""}
 
 
 @pytest.fixture(scope="module", autouse=True)

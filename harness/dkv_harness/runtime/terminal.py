@@ -10,12 +10,15 @@ from __future__ import annotations
 import codecs
 import io
 import json
+import locale
 import os
 import re
 import sys
 import unicodedata
 from collections.abc import Sequence
 from typing import Any, TextIO
+
+from dkv.runtime import locales
 
 JOINERS = "\u200c\u200d"
 """The zero-width joiners, which are kept because they are part of words and emoji."""
@@ -151,9 +154,10 @@ def _opened(stream: TextIO | None, descriptor: int) -> TextIO:
     stream.flush()
     outlet = Outlet(descriptor, "wb", closefd=False)
     is_terminal = outlet.isatty()
+    needs_locale = locales.is_ignored() and not os.environ.get("PYTHONIOENCODING")
     return io.TextIOWrapper(
         io.BufferedWriter(outlet),
-        encoding=stream.encoding,
+        encoding=locale.getencoding() if needs_locale else stream.encoding,
         errors=ERRORS,
         line_buffering=is_terminal or descriptor == 2,
     )

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import pty
-import shutil
 import signal
 import subprocess
 import sys
@@ -286,15 +285,6 @@ def test_a_value_round_trips_unchanged_through_redirected_stdout_and_stdin(
     with path.open("rb") as file:
         assert dkv(node, "set", "k", "-", stdin=file).returncode == 0
     assert node.seen[-1].command["val"] == value
-
-
-@pytest.fixture
-def latin_1(tmp_path: Path) -> dict[str, str]:
-    """The environment of a user whose locale has the encoding ISO 8859-1."""
-    if not (shutil.which("localedef") and Path("/usr/share/i18n/locales/de_DE").exists()):
-        pytest.skip("needs localedef and the package locales")
-    subprocess.run(["localedef", "-i", "de_DE", "-f", "ISO-8859-1", tmp_path / "de_DE"], timeout=120, check=True)
-    return {"LOCPATH": str(tmp_path), "LC_ALL": "de_DE", "PYTHONUTF8": "", "PYTHONIOENCODING": ""}
 
 
 @pytest.mark.slow

@@ -117,6 +117,13 @@ def run(command: str, **environ: str) -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.slow
+def test_output_has_the_encoding_of_the_locale(latin_1: dict[str, str]) -> None:
+    code = "from dkv_harness.runtime import terminal; terminal.prepare(); print('n1 \\xb7 n2 \\u2192 n3')"
+    printed = subprocess.check_output([sys.executable, "-c", code], env=os.environ | latin_1, timeout=120)
+    assert printed == b"n1 \xb7 n2 -> n3\n"
+
+
 @pytest.mark.parametrize("environ", ASCII, ids=str)
 @pytest.mark.slow
 def test_a_command_works_with_a_non_ascii_directory_name(environ: dict[str, str], tmp_path: Path) -> None:
