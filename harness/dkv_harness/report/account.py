@@ -30,7 +30,8 @@ FAILED_REPLIES = "failed replies"
 
 
 def sentences(recording: Recording) -> list[str]:
-    return [*filter(None, (_work(recording), _trials(recording), _faults(recording), _meaning(recording)))]
+    tried = sum(check.detail.get("tried", 0) for check in recording.verdict.checks if check.name == FAILED_REPLIES)
+    return [*filter(None, (_work(recording), _trials(tried), _faults(recording, tried), _meaning(recording, tried)))]
 
 
 def _work(recording: Recording) -> str:
@@ -49,15 +50,14 @@ def _work(recording: Recording) -> str:
     return f"{who} made {_listed(counts)}{where}."
 
 
-def _trials(recording: Recording) -> str:
-    tried = sum(check.detail.get("tried", 0) for check in recording.verdict.checks if check.name == FAILED_REPLIES)
+def _trials(tried: int) -> str:
     return f"In {counted(tried, 'trial')}, a reply to a Python client was cut, late or lost." if tried else ""
 
 
-def _faults(recording: Recording) -> str:
+def _faults(recording: Recording, tried: int) -> str:
     faults = recording.faults
     if not faults:
-        return "No other fault was recorded." if _trials(recording) else "No fault was recorded."
+        return "No other fault was recorded." if tried else "No fault was recorded."
     fired = Counter(band.category or band.kind for band in faults if band.fired)
     if not fired:
         return f"Of {counted(len(faults), 'fault')}, none was seen to take effect."
@@ -65,7 +65,7 @@ def _faults(recording: Recording) -> str:
     return f"{fired.total()} of {counted(len(faults), 'fault')} took effect: {_listed(categories)}."
 
 
-def _meaning(recording: Recording) -> str:
+def _meaning(recording: Recording, tried: int) -> str:
     verdict = recording.verdict
     if violation := summary.violation(recording):
         check = violation[0]
@@ -74,7 +74,7 @@ def _meaning(recording: Recording) -> str:
         return "Nothing wrong was found, but the run does not show that the system is right." if verdict.checks else ""
     if not any(check.name in LINEARIZABILITY and not check.why_not_run for check in verdict.checks):
         return ""
-    untested = "but no fault of the nodes tested that" if _trials(recording) else "but no fault tested that"
+    untested = "but no fault of the nodes tested that" if tried else "but no fault tested that"
     scope = "even under these faults" if any(band.fired for band in recording.faults) else untested
     return f"Each answer was one that a single server could have given, {scope}."
 
