@@ -7,7 +7,7 @@ from typing import Any
 
 from dkv_harness.history.edn import Keyword, written
 from dkv_harness.history.operations import Operation
-from dkv_harness.history.requests import phrase
+from dkv_harness.history.requests import are_steps, phrase
 from dkv_harness.runtime.terminal import bare
 
 CHARS_MAX = 60
@@ -45,11 +45,7 @@ def described(operation: Operation) -> str:
     if f == "cas" and isinstance(value, list | tuple) and len(value) == 2:
         return f"cas {shown(value[0])} → {shown(value[1])}"
     payload = operation.result if operation.known and operation.result is not None else value
-    if (
-        f == "txn"
-        and isinstance(payload, list | tuple)
-        and all(isinstance(m, list | tuple) and len(m) == 3 for m in payload)
-    ):
+    if f == "txn" and are_steps(payload):
         return ", ".join(_micro(micro, operation.known) for micro in payload)
     if f == "delete" and isinstance(operation.result, bool):
         return f"delete → {'found' if operation.result else 'nothing there'}"

@@ -189,3 +189,8 @@ def _in_words(command: Command, shown: Show) -> str:
     bounds = "".join(f" {name} {key[name]}" for name in ("after", "limit") if key.get(name))
     page = "?" if value is UNTOLD else "{" + ", ".join(f"{shown(k)}: {shown(v)}" for k, v in value) + "}"
     return f"scan {key.get('prefix') or ''}*{bounds} → {page}"
+
+
+def are_steps(value: Any) -> bool:
+    """Whether a ``txn`` has this value as a list of ``[f, key, value]``. With a user's own model it can be anything."""
+    return isinstance(value, list | tuple) and all(isinstance(step, list | tuple) and len(step) == 3 for step in value)

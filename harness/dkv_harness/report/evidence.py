@@ -73,7 +73,8 @@ def _on_key(recording: Recording, check: Check) -> list[Operation]:
 def _touches(operation: Operation, key: str) -> bool:
     """Whether the operation is on ``key``, or is a transaction with a step that changes it."""
     steps = operation.value if operation.f == "txn" and isinstance(operation.value, list | tuple) else ()
-    return operation.key == key or any(f != "r" and its == key for f, its, *_ in steps)
+    changed = [step[1] for step in steps if isinstance(step, list | tuple) and len(step) > 1 and step[0] != "r"]
+    return operation.key == key or key in changed
 
 
 def _lacking(check: Check) -> str:

@@ -8,7 +8,7 @@ from typing import Any
 
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.operations import MISMATCH, HistoryError, Operation, Pairing
-from dkv_harness.history.requests import phrase
+from dkv_harness.history.requests import are_steps, phrase
 from dkv_harness.runtime.terminal import bare
 
 READS = frozenset({"read", "get"})
@@ -73,8 +73,8 @@ def describe(operation: Operation) -> str:
         return f"{operation.f} → {answer}"
     if operation.f == "cas" and isinstance(asked, list | tuple) and len(asked) == 2:
         return f"cas {shown(asked[0])} → {shown(asked[1])}"
-    if operation.f == "txn" and isinstance(asked, list | tuple):
-        micros = operation.result if operation.known and operation.result is not None else asked
+    micros = operation.result if operation.known and operation.result is not None else asked
+    if operation.f == "txn" and are_steps(micros):
         return ", ".join(_micro(*micro) for micro in micros)
     return operation.f if asked is None else f"{operation.f} {shown(asked)}"
 

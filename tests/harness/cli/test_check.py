@@ -172,6 +172,18 @@ def test_the_model_option_overrides_the_inferred_model(valid: Path) -> None:
     assert set(MODELS) == set(models.MODELS)
 
 
+@pytest.mark.parametrize("value", [[1, 2], [[1, 2]], [[]], "text"], ids=str)
+def test_a_page_shows_a_txn_of_an_own_model_whatever_its_value(value: object, tmp_path: Path, monkeypatch) -> None:
+    model = "class Never:\n    initial = 0\n    def step(self, state, operation):\n        return False, state\n"
+    (tmp_path / "never.py").write_text(model)
+    monkeypatch.syspath_prepend(tmp_path)
+    rows = [{"process": 0, "type": kind, "f": "txn", "value": value} for kind in ("invoke", "ok")]
+    (tmp_path / "history.jsonl").write_text("".join(f"{json.dumps(row)}\n" for row in rows))
+    result = run("--page", tmp_path / "page.html", "--model", "never:Never", tmp_path / "history.jsonl")
+    assert result.exit_code == 1, result.output
+    assert "no order explains" in (tmp_path / "page.html").read_text()
+
+
 def test_the_page_option_writes_an_html_report_for_a_single_history(tmp_path: Path, stale: Path) -> None:
     rows = ":invoke :write #{1 2}", ":ok :write #{1 2}", ":invoke :read nil", ":ok :read 3"
     (tmp_path / "history.txt").write_text("".join(f"0 {row}\n" for row in rows))
