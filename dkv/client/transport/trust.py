@@ -18,6 +18,7 @@ import stat
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import cache
 from weakref import WeakKeyDictionary
 
 from dkv.client.interruptions import raise_if_interruption
@@ -128,7 +129,13 @@ def clear_errors(*, is_tls: bool) -> None:
     error, on any TLS connection (CPython issue 148594). Making a TLS object is a public call that empties the queue.
     """
     if is_tls:
-        ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_side=True)
+        _bare_context().wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_side=True)
+
+
+@cache
+def _bare_context() -> ssl.SSLContext:
+    """Made once, because that takes 0.3 ms, and all of a program's connections may fail together."""
+    return ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
 
 
 def server_name(host: str) -> str:
