@@ -20,7 +20,7 @@ def run_dkv(*words: str | Path) -> str:
             [*module_command("dkv"), *words],
             stdin=subprocess.DEVNULL,
             capture_output=True,
-            text=True,
+            errors="surrogateescape",  # It prints paths in the locale's encoding, which need not be UTF-8.
             timeout=COMMAND_S,
             env=without_settings(os.environ),
             check=False,
