@@ -104,7 +104,8 @@ def objection(stopped: Collection[str], groups: Sequence[tuple[str, ...]], signs
     if has_majority and running:
         return (
             f"the cluster is not lost: {name_in(min(running))} still runs, and a recovery would stop it permanently. "
-            "If this directory is a copy, use dkv restore to try it out"
+            "If this directory is a copy, use dkv restore to try it out. A TCP proxy at the Raft address of a stopped "
+            "node looks the same"
         )
     if running and len(groups) > 1:
         return (
