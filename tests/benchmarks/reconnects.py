@@ -76,7 +76,12 @@ def count_handshakes():
     begun = []
 
     def counting(wrap):
-        return lambda *arguments, **options: begun.append(1) or wrap(*arguments, **options)
+        def counted(*arguments, **options):
+            if not options.get("server_side"):  # ``trust.clear_errors`` makes such an object, and no handshake.
+                begun.append(1)
+            return wrap(*arguments, **options)
+
+        return counted
 
     ssl.SSLContext.wrap_socket = counting(ssl.SSLContext.wrap_socket)
     ssl.SSLContext.wrap_bio = counting(ssl.SSLContext.wrap_bio)
