@@ -1,7 +1,8 @@
 """Scans a snapshot in pages for ``dkv export``, and adapts the pages' size and timeout to the throughput.
 
 The timeout may have to grow because, in a sharded cluster, a node may first fetch a page from other nodes. If the link
-between the nodes is slow, the client receives nothing during that time.
+between the nodes is slow, the client receives nothing during that time. Raft's messages wait behind the page too, so a
+group can lose its leader. The request then ends with ``NoLeader`` instead of ``Timeout``, if a retry was refused.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from dkv.cli.slow_requests import CHECK_INTERVAL_S, CHECK_TIMEOUT_S, SLOW_TIMEOU
 from dkv.client.requests.scans import PAGE_KEYS_MAX, Item, Page, Paging, key_of
 from dkv.client.requests.steps import Done
 from dkv.client.sync import Client
-from dkv.errors import Timeout
+from dkv.errors import NoLeader, Timeout
 from dkv.runtime.daemon_thread import in_thread
 from dkv.runtime.transfer_window import TransferWindow
 
@@ -31,7 +32,7 @@ The page size grows from there. On a fast link, it reaches the maximum with the 
 class Exporter:
     """Scans the keys for ``dkv export``, in pages whose size adapts to the throughput.
 
-    ``allows_slow_link`` permits a longer timeout. If a page times out although its node is still alive, the page is
+    ``allows_slow_link`` permits a longer timeout. If a page fails although its cluster is still alive, the page is
     then requested again with a long timeout, which also applies to all later pages.
     """
 
@@ -74,7 +75,7 @@ class Exporter:
         paging.resize(PAGE_KEYS_MAX)
         try:
             return self._fetch(paging)
-        except Timeout:
+        except Timeout, NoLeader:
             if self._allows_slow_link:
                 raise
             return None
@@ -83,14 +84,14 @@ class Exporter:
         if not self._has_long_timeout:
             try:
                 return self._client._page(paging)
-            except Timeout:
+            except Timeout, NoLeader:
                 if not self._allows_slow_link or not self._may_be_fetching(paging.node):
                     raise
             self._has_long_timeout = True
         return self._fetch_with_long_timeout(paging)
 
     def _may_be_fetching(self, node: str | None) -> bool:
-        """After a page has timed out, return whether its node may merely be slow in fetching it from other nodes.
+        """After a page has failed, return whether its node may merely be slow in fetching it from other nodes.
 
         That is plausible if the cluster is sharded and ``node`` still answers. ``node`` is None for the first page, and
         then any node is asked.
