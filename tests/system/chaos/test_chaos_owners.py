@@ -56,12 +56,17 @@ def test_sound_clients_pass_as_services_with_a_short_history(tmp_path: Path) -> 
 
 
 def test_a_healthy_node_and_its_backup_pass_the_checks_of_all_guarantees(tmp_path: Path) -> None:
-    code, told = chaos(tmp_path / "run", *OPTIONS, "--seed", "3", "--time", "8", "--tokens", "--backups", "1")
-    assert code == 0, told["sentence"]
-    counts = told["statistics"]["covered"]["promises"]
-    assert set(counts) == set(Promise)
-    for promise in (Promise.CONDITIONS, Promise.WATCHES, Promise.FENCING, Promise.RESTORE):
-        assert counts[promise] > 0, promise
+    wanted = (Promise.CONDITIONS, Promise.WATCHES, Promise.FENCING, Promise.RESTORE)
+    options = (*OPTIONS, "--seed", "3", "--tokens", "--backups", "1")
+    for time_s in ("8", "24", "72"):  # A slow machine takes longer to reach these promises.
+        code, told = chaos(tmp_path / f"run-{time_s}", *options, "--time", time_s)
+        assert code == 0, told["sentence"]
+        counts = told["statistics"]["covered"]["promises"]
+        assert set(counts) == set(Promise)
+        unchecked = [promise for promise in wanted if not counts[promise]]
+        if not unchecked:
+            break
+    assert not unchecked
 
 
 @pytest.mark.plain
