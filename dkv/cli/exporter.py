@@ -70,7 +70,8 @@ class Exporter:
     def _fetch_full_page(self, paging: Paging[Any]) -> Done[Page] | None:
         """Try to fetch a page of the maximum size.
 
-        If the user has set a timeout and it expires, return None, so that the caller can try smaller pages.
+        If the user has set a timeout and no page arrives within it, return None, so that the caller can try smaller
+        pages.
         """
         paging.resize(PAGE_KEYS_MAX)
         try:

@@ -6,6 +6,7 @@ from dkv.cli import slow_requests
 from dkv.cli.exporter import PAGE_KEYS_MIN, Exporter
 from dkv.client import Client
 from dkv.errors import NoLeader, Timeout
+from tests.dkv.client.conftest import Answer
 
 pytestmark = pytest.mark.parametrize("error", [Timeout, NoLeader])
 
@@ -15,7 +16,7 @@ PAGE = {"items": [{"key": "k", "val": "v", "revision": 1}], "next": None, "token
 @pytest.fixture
 def client(node, monkeypatch, error):
     """A client whose first page with values fails with ``error``."""
-    node.script = [type(node.script[0])(200, PAGE)]
+    node.script = [Answer(200, PAGE)]
     errors = [error("It failed.")]
     with Client(node.address) as client:
         fetch = client._page
