@@ -13,10 +13,13 @@ import os
 import stat
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
 from dkv.client.kernel.nodes import parse_address
+from dkv.client.settings import DEFAULT_NODES
+from dkv.errors import Unreachable
 
 ROSTER_BYTES_MAX = 1024 * 1024
 """The size limit for the file in which the test harness lists its nodes.
@@ -24,51 +27,78 @@ ROSTER_BYTES_MAX = 1024 * 1024
 Even with the maximum of 99 nodes, the file is under a tenth of this size.
 """
 
+_UNEXPECTED = (OSError, RuntimeError, ValueError, LookupError, TypeError, AttributeError)
+"""The errors that a missing, unreadable or damaged run directory can cause."""
+
 
 @dataclass(frozen=True, slots=True)
 class LocalCluster:
     """A running cluster of the testbed: its nodes' addresses, and the files of the credentials that they demand."""
 
-    run_dir: Path
     addresses: tuple[str, ...]
     token_file: str | None
     tls_ca: str | None
-    has_default_ports: bool
-    """Whether the cluster was started without a port offset, so that its first node, n1, has the default address.
-
-    That does not guarantee that a node answers there, because n1 may have left the cluster since.
-    """
-
-    @property
-    def export(self) -> str:
-        """The shell ``export`` command that lets ``dkv`` reach this cluster from any folder."""
-        import shlex  # Imported late, so that commands start faster.
-
-        values = {"DKV_NODES": ",".join(self.addresses), "DKV_TLS_CA": self.tls_ca, "DKV_TOKEN_FILE": self.token_file}
-        return " ".join(["export", *(f"{name}={shlex.quote(value)}" for name, value in values.items() if value)])
 
 
 def find_local_cluster() -> LocalCluster | None:
     """Return the dkv cluster that runs in ``DKV_RUN_DIR``, or else in ``.dkv``, if that is the user's own."""
     try:
-        run_dir = Path(os.environ.get("DKV_RUN_DIR") or ".dkv").resolve()
-        roster_file = run_dir / "cluster.json"
+        run_dir = _run_dir()
         lock = run_dir / "lock"
-        if not (all(map(_is_own, (run_dir, roster_file, lock))) and _is_held(lock)):
+        if not (all(map(_is_own, (run_dir, run_dir / "cluster.json", lock))) and _is_held(lock)):
             return None
-        with roster_file.open("rb") as file:
-            roster = msgspec.json.decode(file.read(ROSTER_BYTES_MAX))
+        roster = _read_roster(run_dir)
         if roster.get("system", "dkv") != "dkv":
             return None
         return LocalCluster(
-            run_dir,
             tuple(parse_address(node["rest"]) for node in roster["nodes"]),
             token_file=str(run_dir / "cluster.secrets" / "root.token") if roster.get("tokens") else None,
             tls_ca=str(run_dir / "cluster.secrets" / "ca.pem") if roster.get("tls") else None,
-            has_default_ports=roster["offset"] == 0,
         )
-    except OSError, RuntimeError, ValueError, LookupError, TypeError, AttributeError:
+    except _UNEXPECTED:
         return None
+
+
+def refuse_other_testbed() -> None:
+    """Raise ``Unreachable`` if the run directory has a cluster, and another testbed cluster has the default address.
+
+    A node that was started by hand at the default address is no reason to refuse.
+    """
+    try:
+        run_dir = _run_dir()
+        has_default_address = _read_roster(run_dir)["offset"] == 0 and _is_held(run_dir / "lock")
+        is_foreign = not has_default_address and _is_claimed_by_testbed(DEFAULT_NODES)
+    except _UNEXPECTED:
+        return
+    if is_foreign:
+        raise Unreachable(
+            f"No dkv cluster of yours is running in {run_dir}, and {DEFAULT_NODES} belongs to another testbed cluster. "
+            "Nothing was sent. Start this folder's cluster with `dkv-harness up`, or choose one with --nodes."
+        )
+
+
+def _run_dir() -> Path:
+    return Path(os.environ.get("DKV_RUN_DIR") or ".dkv").resolve()
+
+
+def _read_roster(run_dir: Path) -> Any:
+    """Parse the list of nodes. The file may be another user's, so a named pipe in its place must not block."""
+    with open(run_dir / "cluster.json", "rb", opener=lambda path, flags: os.open(path, flags | os.O_NONBLOCK)) as file:
+        return msgspec.json.decode(file.read(ROSTER_BYTES_MAX))
+
+
+def _is_claimed_by_testbed(address: str) -> bool:
+    """Whether a running testbed cluster has a node at this address, even one that is down at the moment.
+
+    The testbed's module ``ports`` claims each node's port with an abstract socket, or outside Linux with a locked file.
+    """
+    import tempfile  # Imported late, so that commands start faster.
+
+    from dkv.runtime import linux  # Imported late: it needs POSIX.
+
+    port = address.rpartition(":")[2]
+    lock = Path(tempfile.gettempdir(), f"dkv-harness-ports-{os.getuid()}", f"node-{port}")
+    return linux.has_abstract_socket(f"dkv-harness/ports/node/{port}") or _is_held(lock)
 
 
 def _is_own(path: Path) -> bool:
@@ -83,7 +113,10 @@ def _is_held(lock: Path) -> bool:
     """Whether some process holds a lock on this file. The test harness holds it for as long as its cluster runs."""
     import fcntl  # Imported late: Windows has none, and no testbed either.
 
-    descriptor = os.open(lock, os.O_RDONLY | os.O_NONBLOCK)
+    try:
+        descriptor = os.open(lock, os.O_RDONLY | os.O_NONBLOCK)
+    except FileNotFoundError:
+        return False
     try:
         fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except BlockingIOError:

@@ -100,6 +100,11 @@ def path_of_descriptor(descriptor: int) -> Path | None:
 # ---- Sockets
 
 
+def has_abstract_socket(name: str) -> bool:
+    """Whether a Unix socket is bound to ``name`` in the abstract namespace. False if the system does not report it."""
+    return f"@{name}" in read_text(Path("/proc/net/unix")).split()
+
+
 def keep_alive(sock: Any, idle_s: int, interval_s: int, probes: int) -> None:
     """Enable TCP keepalive on ``sock``. Options that the system lacks keep their defaults."""
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)

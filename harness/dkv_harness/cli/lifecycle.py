@@ -204,11 +204,10 @@ def _present(
         sentences.append(f"WARNING: {few} cannot tolerate a failure; that needs at least three")
     sentences += not_done
     if plan.roster.offset:  # The default addresses would reach another cluster, or none.
-        sentences.append("the nodes are not at the usual addresses; for `dkv` and your programs:")
+        sentences.append("the nodes are not at the usual addresses; for your programs, and for `dkv` in other folders:")
         sentences.append(f"export DKV_NODES={','.join(node.rest for node in plan.roster.nodes)}")
     if exports := security.exports(run_dir, plan.roster):
-        where = "" if plan.roster.offset else " in other folders"
-        sentences += [f"the nodes require credentials; for your programs, and for `dkv`{where}:", *exports]
+        sentences += ["the nodes require credentials; for your programs, and for `dkv` in other folders:", *exports]
     times: dict[str, Any] = {
         "first_write_s": serving.first_write_s,
         "all_voters_s": serving.all_voters_s,
@@ -229,8 +228,7 @@ def _next_steps(run_dir: RunDir, plan: PreparedCluster, survey: Survey, detach: 
     leader = survey.leader or survey.members[0]
     is_here = run_dir.path == rundir.find(None).path
     here = "" if is_here else f" --dir {shlex.quote(str(run_dir.path))}"
-    is_found = is_here and not roster.offset
-    reach = [] if is_found and not os.environ.get("DKV_NODES") else security.flags(run_dir, roster)
+    reach = [] if is_here and not os.environ.get("DKV_NODES") else security.flags(run_dir, roster)
     yield "write", shlex.join(["dkv", "set", "greeting", "hello", *reach])
     yield "watch", f"dkv-harness ui{here}"
     if find_spec("locust"):

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import os
+from contextlib import closing
 from dataclasses import replace
 
-import click
 import pytest
 from click.testing import CliRunner
 from dkv_harness.cluster.configuration import ports, roster
 from dkv_harness.cluster.configuration.rundir import RunDir
 
-from dkv.cli import cluster, commands
+from dkv.cli import cluster, commands, local_cluster
 from dkv.errors import Unreachable
 
 OWN = ["127.0.0.1:30001", "127.0.0.1:30002", "127.0.0.1:30003"]
@@ -25,6 +25,7 @@ def run_dir(tmp_path, monkeypatch):
     for name in ("DKV_NODES", "DKV_RUN_DIR", "DKV_TOKEN_FILE", "DKV_TLS_CA"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setattr(commands, "tls_for", lambda addresses, ca: ca)
+    monkeypatch.setattr(local_cluster, "DEFAULT_NODES", "127.0.0.1:1")  # A real testbed may have the real address.
     made = RunDir(tmp_path / ".dkv")
     made.save(replace(roster.new_roster(3, 0, ("dkv",)), tls=True, tokens=True))
     made.secrets.mkdir()
@@ -32,6 +33,26 @@ def run_dir(tmp_path, monkeypatch):
     lock = made.take_lock()
     yield made
     os.close(lock)
+
+
+@pytest.fixture(params=["abstract socket", "locked file"])
+def other_testbed(request, run_dir, tmp_path, monkeypatch):
+    """Another testbed cluster has the address that ``local_cluster`` takes for the default."""
+
+    def unsupported(name):
+        raise OSError("This system has no abstract sockets.")
+
+    if request.param == "locked file":
+        monkeypatch.setattr(ports.linux, "bind_abstract", unsupported)
+        monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    with closing(ports.take([1], 4000)) as held:
+        monkeypatch.setattr(local_cluster, "DEFAULT_NODES", f"127.0.0.1:{ports.ports_of(1, held.offset).rest}")
+        yield
+
+
+def stop(run_dir):
+    (run_dir.path / "lock").unlink()
+    (run_dir.path / "lock").touch()
 
 
 def reached(*words: str, **env: str):
@@ -65,35 +86,51 @@ def test_the_local_clusters_credentials_are_not_used_if_nodes_or_credentials_are
 @pytest.mark.parametrize(
     "spoil",
     [
-        lambda run_dir, patch: (run_dir.path / "lock").unlink() or (run_dir.path / "lock").touch(),
+        lambda run_dir, patch: stop(run_dir),
         lambda run_dir, patch: run_dir.path.chmod(0o777),
         lambda run_dir, patch: (run_dir.path / "cluster.json").chmod(0o666),
         lambda run_dir, patch: patch.setattr(os, "geteuid", lambda: os.getuid() + 1),
         lambda run_dir, patch: (run_dir.path / "cluster.json").write_text('{"nodes": [7]}'),
         lambda run_dir, patch: run_dir.save(replace(run_dir.load(), system="etcd")),
-        lambda run_dir, patch: run_dir.save(roster.new_roster(3, 100, ("dkv",))),
     ],
-    ids=["stopped", "open folder", "open file", "another user's", "damaged", "etcd", "on other ports"],
+    ids=["stopped", "open folder", "open file", "another user's", "damaged", "etcd"],
 )
 def test_an_unsuitable_run_directory_is_ignored_in_favour_of_the_defaults(run_dir, monkeypatch, spoil):
     spoil(run_dir, monkeypatch)
     assert reached() == DEFAULT
 
 
-def test_a_connection_error_suggests_setting_dkv_nodes_if_the_local_cluster_uses_other_ports(run_dir):
-    def fail(options):
-        raise Unreachable("No node answered.")
-
-    run_dir.save(roster.new_roster(2, 100, ("dkv",)))
-    command: click.Command = commands.client_command("probe")(fail)
-    assert "`export DKV_NODES=127.0.0.1:30101,127.0.0.1:30102`" in CliRunner().invoke(command).stderr
+def test_the_cli_uses_a_local_cluster_that_has_a_port_offset(run_dir, other_testbed):
+    run_dir.save(replace(roster.new_roster(2, 100, ("dkv",)), tls=True, tokens=True))
+    token = run_dir.root_token.read_text().strip()
+    assert reached() == (["127.0.0.1:30101", "127.0.0.1:30102"], token, str(run_dir.authority))
 
 
-def test_status_suggests_setting_dkv_nodes_if_the_local_cluster_uses_other_ports(run_dir, monkeypatch):
+@pytest.mark.parametrize(
+    ("offset", "spoil"), [(0, stop), (100, stop), (100, lambda run_dir: run_dir.path.chmod(0o777))]
+)
+def test_the_cli_does_not_turn_from_the_folders_cluster_to_another_testbed(run_dir, other_testbed, offset, spoil):
+    run_dir.save(roster.new_roster(1, offset, ("dkv",)))
+    spoil(run_dir)
+    seen = []
+    refused = CliRunner().invoke(commands.client_command("probe")(lambda options: seen.append(options)))
+    assert (refused.exit_code, seen) == (4, [])
+    assert "belongs to another testbed cluster" in refused.stderr
+    assert reached("-n", commands.DEFAULT_NODES) == DEFAULT
+    assert reached(DKV_NODES=commands.DEFAULT_NODES) == DEFAULT
+
+
+def test_a_testbed_at_the_default_address_is_used_if_it_is_the_folders_or_the_folder_has_none(run_dir, other_testbed):
+    run_dir.path.chmod(0o777)
+    assert reached() == DEFAULT
+    assert reached(DKV_RUN_DIR="elsewhere") == DEFAULT
+
+
+def test_status_points_to_the_testbed_if_no_node_of_the_local_cluster_answers(run_dir, monkeypatch):
     def fail(*_):
         raise Unreachable("No node answered.")
 
     monkeypatch.setattr("dkv.client.Client.status", fail)
     run_dir.save(roster.new_roster(1, 100, ("dkv",)))
     result = CliRunner().invoke(cluster._status)
-    assert (result.exit_code, "`export DKV_NODES=127.0.0.1:30101`" in result.stderr) == (4, True)
+    assert (result.exit_code, result.stderr) == (4, "`dkv-harness status` tells why.\n")
