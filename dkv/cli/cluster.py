@@ -205,7 +205,7 @@ def _status(options: Options) -> None:
     if len(errors) == len(rows):
         if options.where_else and all(isinstance(error, Unreachable) for error in errors):
             click.echo(options.where_else.strip(), err=True)
-        raise click.exceptions.Exit(max(exit_code(error) for error in errors))
+        raise click.exceptions.Exit(max(exit_code(error, answers_no=True) for error in errors))
 
 
 @client_command("nodes")

@@ -28,7 +28,7 @@ POLL_INTERVAL_S = 0.5
 """How often ``Watch.trouble`` is checked, to report a watch that no node is serving."""
 
 
-@client_command("watch", timeout_help="How long to watch. [forever]")
+@client_command("watch", answers_no=True, timeout_help="How long to watch. [forever]")
 @click.argument("prefix", default="")
 @click.option(
     "--from",

@@ -22,10 +22,14 @@ ANSWERING = [
     ["get", "k"],
     ["renew", "k", "--ttl", "5"],
     ["txn", "--if", "k exists", "--then", "delete k"],
+    ["incr", "k"],
+    ["history", "show", "k"],
+    ["history", "off", "a/"],
     ["token", "revoke", "app"],
     ["token", "update", "app", "--read", "a/"],
 ]
 OTHERS = [["set", "k", "v", "--cas", "3"], ["delete", "k"], ["leave", "n4"], ["unlock", "jobs"], ["scan"], ["leader"]]
+REFUSED_CREDENTIALS = [(401, "UNAUTHORIZED"), (403, "FORBIDDEN"), (400, "TLS_REQUIRED")]
 
 
 def code_of(node: Any, arguments: list[str], answer: Answer) -> int:
@@ -47,10 +51,16 @@ def test_each_error_class_maps_to_its_exit_code() -> None:
 
 
 @pytest.mark.parametrize("arguments", ANSWERING + OTHERS, ids=" ".join)
-def test_the_exit_code_is_4_for_a_missing_leader_and_1_for_a_forbidden_request(node: Any, arguments: list[str]) -> None:
+def test_the_exit_code_is_4_for_a_missing_leader_and_where_1_is_an_answer(node: Any, arguments: list[str]) -> None:
     assert code_of(node, arguments, refusal(503, "NO_LEADER")) == 4
     assert code_of(node, arguments, refusal(507, "NO_SPACE")) == (4 if arguments in ANSWERING else 1)
-    assert code_of(node, arguments, refusal(403, "FORBIDDEN")) == 1
+    for status, code in REFUSED_CREDENTIALS:
+        assert code_of(node, arguments, refusal(status, code)) == (4 if arguments in ANSWERING else 1)
+
+
+@pytest.mark.parametrize("arguments", [["wait", "k"], ["lock", "jobs"], ["watch"], ["status"]], ids=" ".join)
+def test_refused_credentials_look_like_no_timeout_gap_or_split_cluster(node: Any, arguments: list[str]) -> None:
+    assert [code_of(node, arguments, refusal(*each)) for each in REFUSED_CREDENTIALS] == [4, 4, 4]
 
 
 def test_lock_exits_with_4_in_an_outage_and_with_1_if_the_lock_is_held(node: Any) -> None:
