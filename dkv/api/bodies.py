@@ -51,6 +51,14 @@ class DeleteBody(msgspec.Struct, gc=False):
     """The optional body of ``DELETE /v1/kv/{key}``. Other fields are ignored."""
 
     cas: int | None = None
+    id: str | None = None
+
+
+class TolerantDeleteBody(msgspec.Struct):
+    """A ``DeleteBody`` as it is decoded. Some clients send a resource with a numeric ``id``, which is ignored."""
+
+    cas: int | None = None
+    id: object = None
 
 
 class CommandReply(msgspec.Struct, gc=False):

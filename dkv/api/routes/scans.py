@@ -20,7 +20,7 @@ from dkv.api.envelope import Envelope
 from dkv.api.exchange import IDEMPOTENCY_KEY, Exchange
 from dkv.api.guard import Guard
 from dkv.api.item_cache import ItemCache
-from dkv.api.plans import KEYS_TARGET
+from dkv.api.plans import KEYS_TARGET, one_id, parse_delete
 from dkv.api.replies import BASE64, check_id
 from dkv.api.response import Response
 from dkv.api.routing import Need, Resource
@@ -146,7 +146,8 @@ class ScanRoutes:
         deadline = exchange.deadline(self._timeout_s)
         command = plan_deletion(exchange)
         exchange.grant.check_write(command.key)
-        await exchange.body(self._store.keys.check_leader)  # The body is read and ignored.
+        if body := await exchange.body(self._store.keys.check_leader):
+            command = plan_deletion(exchange, body)
         (result,) = await self._store.keys.write(self._ids.attach(exchange, (command,)), deadline=deadline)
         check_id(command, result)
         if result.code is Code.BUSY:
@@ -163,15 +164,21 @@ class ScanRoutes:
         return self._envelope.reply(exchange, _encode(DeletedBody(result.value, result.revision)))
 
 
-def plan_deletion(exchange: Exchange) -> Command:
-    """Make the command for ``DELETE /v1/kv?prefix=``. Raises ``BadRequest`` or ``TooLarge``."""
+def plan_deletion(exchange: Exchange, body: bytes = b"") -> Command:
+    """Make the command for ``DELETE /v1/kv?prefix=``. Raises ``BadRequest`` or ``TooLarge``.
+
+    Without ``body``, it validates the rest of the request before the body arrives.
+    """
     prefix = exchange.parameters.get("prefix")
     if not prefix:
         raise BadRequest(
             f"The prefix is {'missing' if prefix is None else 'empty'}, and so would mean every key. Nothing was "
             "deleted; name what the keys begin with, as in /v1/kv?prefix=app/. A single key is deleted at /v1/kv/KEY."
         )
-    command = Command(Op.DELETE_PREFIX, prefix, id=exchange.header(IDEMPOTENCY_KEY) or "")
+    in_body = parse_delete(body)
+    if in_body.cas is not None:
+        raise BadRequest("cas works with a single key at /v1/kv/KEY, not with a prefix. Nothing was deleted.")
+    command = Command(Op.DELETE_PREFIX, prefix, id=one_id(in_body.id, exchange.header(IDEMPOTENCY_KEY) or ""))
     validate(command)
     return command
 

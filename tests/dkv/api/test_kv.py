@@ -379,6 +379,33 @@ async def test_a_delete_honours_a_cas_value_in_its_body(start_edge: Any) -> None
         assert (await edge.ask("DELETE", "/v1/kv/a", b"whatever")).status == 200
 
 
+@pytest.mark.parametrize("target", ["/v1/kv/a", "/v1/kv?prefix=a"])
+async def test_a_delete_refuses_an_unreadable_condition_and_ignores_other_bodies(start_edge: Any, target: str) -> None:
+    conditions = [b"{cas: 1}", b"{'cas': 1}", b"x=y&cas=1", rb'"{\"cas\":1}"', b"%7B%22cas%22%3A1%7D"]
+    meaningless = [b"null", b"cascade=1", b"{id: 1}", b'{"note":"cas"}', b'{"x":1,"x":2}', b'{"id":7}', b"[" * 9000]
+    async with start_edge() as edge:
+        await edge.ask("PUT", "/v1/kv/a", "1")
+        for body in (*conditions, '{"cas":1}'.encode("utf-16")):
+            assert (await edge.ask("DELETE", target, body)).status == 400, body
+        assert (await edge.ask("DELETE", target, {"cas": 1})).status == (400 if "prefix" in target else 409)
+        assert (await edge.ask("GET", "/v1/kv/a")).status == 200
+        for body in meaningless:
+            await edge.ask("PUT", "/v1/kv/a", "1")
+            assert (await edge.ask("DELETE", target, body)).status == 200, body
+            assert (await edge.ask("GET", "/v1/kv/a")).status == 404, body
+
+
+@pytest.mark.parametrize("target", ["/v1/kv/a", "/v1/kv?prefix=a"])
+async def test_a_retried_delete_with_an_id_in_its_body_spares_a_newer_value(start_edge: Any, target: str) -> None:
+    async with start_edge() as edge:
+        await edge.ask("PUT", "/v1/kv/a", "old")
+        first = await edge.ask("DELETE", target, {"id": "once"})
+        await edge.ask("PUT", "/v1/kv/a", "new")
+        assert (await edge.ask("DELETE", target, {"id": "once"})).body == first.body
+        assert (await edge.ask("DELETE", target, {"id": "once"}, Idempotency_Key="other")).status == 400
+        assert (await edge.ask("GET", "/v1/kv/a")).body["val"] == "new"
+
+
 async def test_responses_carry_cache_control_no_store(start_edge: Any) -> None:
     async with start_edge() as leader, start_edge() as edge:
         await edge.ask("PUT", "/v1/kv/a", "1")

@@ -99,7 +99,7 @@ PARSERS = [
     (plans.parse_commands, "{SET,@}", '"cas":0 "ttl":5 "id":"i" "encoding":"base64" "level":"none" "meta":true'),
     (plans.parse_commands, '[{SET},{"cmd":"get","key":"a",@}]', '"level":"none" "meta":true "meta":false'),
     (plans.parse_put, '{"val":"1",@}', '"cas":0 "cas":null "ttl":5 "id":"i" "encoding":"base64"'),
-    (plans.parse_delete, "{@}", '"cas":7'),
+    (plans.parse_delete, "{@}", '"cas":7 "id":"i"'),
     (txn.parse_txn, "{@}", '"then":[{SET}] "else":[{SET}]'),
     (txn.parse_txn, '{"then":[{SET}],@}', '"id":"i" "else":[] "compare":[] "compare":[{"key":"a","val":""}]'),
     (txn.parse_txn, '{"then":[{SET,@}]}', '"ttl":5'),
@@ -129,7 +129,7 @@ def test_a_second_cas_field_set_to_null_is_refused_as_a_duplicate():
 
 
 def test_unknown_fields_in_a_delete_body_are_ignored_unless_nested_too_deeply():
-    assert plans.parse_delete(b'{"cas":7,"other":%b}' % (b"9" * 5000)) == 7
+    assert plans.parse_delete(b'{"cas":7,"other":%b}' % (b"9" * 5000)).cas == 7
     with pytest.raises(BadRequest, match="nested"):
         plans.parse_delete(b'{"cas":7,"other":%b}' % (b"[" * 500_000 + b"]" * 500_000))
 
