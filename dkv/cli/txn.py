@@ -11,16 +11,16 @@ from typing import Any, Final
 
 import click
 
-from dkv.cli.commands import Options, client_command, complain, json_value, print_json, print_line
+from dkv.cli.commands import Options, client_command, json_value, print_json, print_line
 from dkv.client.requests.protocol import Answer
 from dkv.client.requests.txn import Delete, Get, Set
 from dkv.errors import ClientExit
-from dkv.notation import TIMES, quoted, seconds_in
+from dkv.notation import TIMES_WITH_UNIT, quoted, seconds_in
 
 CONDITIONS: Final = "KEY exists · KEY absent · KEY = VALUE (or != < >) · KEY revision = NUMBER · KEY created = NUMBER"
 ACTIONS: Final = "set KEY VALUE [TTL] · get KEY · delete KEY"
 
-_NUMBER: Final = re.compile(r"[-+]?(\d+\.?\d*|\.\d+)")
+_NUMBER: Final = re.compile(r"[-+]?(\d+\.?\d*|\.\d+)([eE][-+]?\d+)?")
 
 _BLANKS: Final = " \t\r\n"
 _WORD: Final = re.compile(
@@ -44,6 +44,12 @@ def parse_condition(text: str) -> dict[str, Any]:
             return {"key": key, "exists": state == "exists"}
         case [key, "revision" | "created" as target, "=" | "!=" | "<" | ">" as op, number] if number.isdecimal():
             return {"key": key, "op": op, target: int(number)}
+        case [_, "<" | ">", value] if _NUMBER.fullmatch(value) and not text.rstrip(_BLANKS).endswith(("'", '"')):
+            raise click.UsageError(
+                f"{quoted(text)} is refused: < and > compare text, in which 9 comes after 10. Nothing was sent. To "
+                f"compare as text, put the number in quotes of its own, as in --if \"KEY > '{value}'\". To keep a "
+                "counter within limits, use dkv incr --min or --max."
+            )
         case [key, "=" | "!=" | "<" | ">" as op, value]:
             return {"key": key, "op": op, "value": value}
     raise click.UsageError(f"{quoted(text)} is not a condition; write one of: {CONDITIONS}")
@@ -55,10 +61,10 @@ def parse_action(text: str) -> dict[str, Any]:
         case ["set", key, value]:
             return Set(key, value)
         case ["set", key, value, ttl]:
-            if not 0 <= (ttl_s := seconds_in(ttl)) < math.inf:
+            if not 0 <= (ttl_s := seconds_in(ttl, needs_unit=True)) < math.inf:
                 raise click.UsageError(
-                    f"{quoted(text)} is not a command: the word after the value is a time to live, written as {TIMES}. "
-                    "A value with blanks needs quotes."
+                    f"{quoted(text)} is not a command: the word after the value is a time to live, and needs a unit. "
+                    f"It is written as {TIMES_WITH_UNIT}. A value with blanks needs quotes. Nothing was sent."
                 )
             return Set(key, value, ttl=ttl_s)
         case ["get", key]:
@@ -115,7 +121,8 @@ def txn_command(options: Options, conditions: Sequence[str], then: Sequence[str]
     """Compare and change keys in one atomic transaction.
 
     Exit code 0 if all conditions held, 1 if one did not. A key or value with spaces, quotes or backslashes needs its
-    own quotes. A JSON object or array needs none, and is taken literally.
+    own quotes. A JSON object or array needs none, and is taken literally. A TTL needs a unit. < and > compare a
+    value as text, so a number after them needs quotes too.
 
     \b
     Examples:
@@ -127,9 +134,6 @@ def txn_command(options: Options, conditions: Sequence[str], then: Sequence[str]
     branches = [[parse_action(text) for text in texts] for texts in (then, otherwise)]
     if not any(branches):
         raise click.UsageError("there is nothing to do: give --then, or --else")
-    for text, compare in zip(conditions, compares, strict=True):
-        if compare.get("op") in ("<", ">") and _NUMBER.fullmatch(compare.get("value", "")):
-            complain(f"warning: {quoted(text)} compares text, in which 9 comes after 10; dkv incr has --min and --max")
     with options.changing() as client:
         txn = client.txn().then(*branches[0])
         for compare in compares:

@@ -129,7 +129,7 @@ def test_dkv_txn_prints_the_replies_and_exits_with_1_if_the_else_branch_ran(node
     replies = [{"val": "two chairs", "revision": 9, "found": False}, {"val": None, "revision": 0, "found": False}]
     node.script = [Answer(body={"succeeded": True, "replies": replies})]
     args = ["txn", "--if", "a absent", "--if", "b revision > 3", "--if", "c != 'x y'", "-n", node.address]
-    args += ["--then", "set a 'two chairs' 5", "--then", "get b", "--else", "delete c"]
+    args += ["--then", "set a 'two chairs' 5s", "--then", "get b", "--else", "delete c"]
     done = run(*args)
     assert (done.exit_code, done.stdout) == (0, "set a: ok, revision 9\nget b: no value\n")
     sent = node.seen[0].command
@@ -161,6 +161,10 @@ def test_dkv_txn_prints_the_replies_and_exits_with_1_if_the_else_branch_ran(node
         (["--if", r"a = \d+", "--then", "get a"], "cannot be parsed"),
         (["--then", "sett a b"], "is not a command"),
         (["--then", "set a b soon"], "is not a command"),
+        (["--then", "set price EUR 3"], "needs a unit"),
+        (["--then", "get a", "--else", "set price EUR 3.50"], "needs a unit"),
+        (["--if", "stock > 10", "--then", "get a"], """--if "KEY > '10'". To keep a counter"""),
+        (["--if", "'my stock' < -1.5e3 ", "--then", "get a"], "dkv incr --min"),
         (["--if", "a exists"], "nothing to do"),
     ],
 )
@@ -190,9 +194,24 @@ def test_dkv_txn_with_unparsable_arguments_exits_with_2_and_sends_nothing(node, 
 def test_a_value_in_a_dkv_txn_argument_is_taken_literally_except_for_enclosing_quotes(typed, stored):
     value = typed if stored is None else stored
     assert parse_action(f"set k {typed}") == Set("k", value)
-    assert parse_action(f" set k {typed} 5 ") == Set("k", value, ttl=5)
+    assert parse_action(f" set k {typed} 5s ") == Set("k", value, ttl=5)
     assert parse_action(f"set k {typed} 1m30s") == Set("k", value, ttl=90)
     assert parse_condition(f"k = {typed}")["value"] == value
+
+
+@pytest.mark.parametrize(
+    ("typed", "compared"),
+    [
+        ("a > '010' ", {"op": ">", "value": "010"}),
+        ('a < "10"', {"op": "<", "value": "10"}),
+        ("a > 2027-01-05", {"op": ">", "value": "2027-01-05"}),
+        ("a < 1.2.3", {"op": "<", "value": "1.2.3"}),
+        ("a != 10", {"op": "!=", "value": "10"}),
+        ("a created < 10", {"op": "<", "created": 10}),
+    ],
+)
+def test_dkv_txn_accepts_comparisons_that_cannot_be_mistaken_for_numeric_ones(typed, compared):
+    assert parse_condition(typed) == {"key": "a", **compared}
 
 
 @settings(derandomize=True, max_examples=200, deadline=None)
