@@ -4,6 +4,9 @@ Invariant: the command does not start without the lock. If the lock cannot be re
 are dead before another client can get it. A separate process, the *watchdog* (``lock_watchdog``), ensures that, even if
 this process is killed.
 
+The command inherits the caller's open descriptors, through the watchdog. It gets none of dkv's, because Python opens
+its own as non-inheritable.
+
 At a terminal, the command runs in this process's process group, so that it can read from the terminal, and Ctrl-C and
 Ctrl-Z reach it.
 """
@@ -24,6 +27,7 @@ from queue import Empty, SimpleQueue
 from typing import Final
 
 import click
+import psutil
 
 from dkv.cli import lock_watchdog
 from dkv.cli.commands import Options, client_command, complain
@@ -208,7 +212,8 @@ class Run:
         with theirs:
             encoding = f"-Xutf8={sys.flags.utf8_mode}"  # It must encode the command as this process has decoded it.
             program = [sys.executable, "-P", encoding, lock_watchdog.__file__, str(theirs.fileno())]
-            self._watchdog = subprocess.Popen(program, pass_fds=[theirs.fileno()], process_group=0)
+            theirs.set_inheritable(True)
+            self._watchdog = subprocess.Popen(program, close_fds=False, process_group=0)
         with self._watchdog, ours:
             self._channel = lock_watchdog.Channel(ours)
             yield
@@ -220,7 +225,7 @@ class Run:
         assert channel is not None, "the command would run without a channel to its watchdog"
         assert watchdog is not None, "the command would run without a watchdog"
         self._stage = Stage.RUNNING
-        environment = {**os.environ, TOKEN: str(lock.token), NAME: lock.name}
+        environment = {**_callers_environment(), TOKEN: str(lock.token), NAME: lock.name}
         channel.send("until", lock.held_until)
         channel.send("start", self._command, environment, 0 if _foreground() is None else os.getpgrp(), self._ttl_s)
         self._is_started = True
@@ -279,6 +284,17 @@ class Run:
         """
         if self._channel is not None and not (number in BY_TERMINAL and _foreground() == os.getpgrp()):
             self._channel.send("signal", number, sys.stdin is None or not sys.stdin.isatty())
+
+
+def _callers_environment() -> dict[str, str]:
+    """Return the environment that this process was given. In the C locale, Python has since set LC_CTYPE (PEP 538)."""
+    environment = dict(os.environ)
+    with suppress(psutil.Error, OSError):  # It cannot be read without /proc, or by a Python with file capabilities.
+        initial = psutil.Process().environ()
+        environment.pop("LC_CTYPE", None)
+        if "LC_CTYPE" in initial:
+            environment["LC_CTYPE"] = initial["LC_CTYPE"]
+    return environment
 
 
 def _report_not_run(program: str, number: int) -> int:

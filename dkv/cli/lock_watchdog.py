@@ -160,7 +160,7 @@ class Watchdog:
         self._must_terminate = self._is_due
         if not self._must_terminate:
             try:
-                self._job = subprocess.Popen(command, env=environment, process_group=process_group)
+                self._job = subprocess.Popen(command, env=environment, close_fds=False, process_group=process_group)
             except OSError as error:
                 self._channel.send("failed", error.errno)
                 sys.exit()
@@ -197,6 +197,7 @@ def main() -> None:
     for number in (signal.SIGCHLD, *(each for each in _OUTLASTED if signal.getsignal(each) is not signal.SIG_IGN)):
         signal.signal(number, lambda number, frame: None)
     with bell, ringer, socket.socket(fileno=int(sys.argv[1])) as end:
+        end.set_inheritable(False)  # The job inherits the caller's descriptors, but not this one.
         Watchdog(Channel(end)).run(bell)
 
 

@@ -91,18 +91,24 @@ class RunsCommand(TakesData):
     """A command that takes a name followed by another program's command line, as ``dkv lock`` does.
 
     An option after the program's name is ambiguous, since it could be meant for dkv or for the program. So such an
-    option is an error unless ``--`` comes before the program's name or right after it. A later ``--`` does not count,
-    because it may belong to the program, as in ``git log -- file``. So the program is never run with some of its
-    arguments missing.
+    option is an error unless ``--`` comes before the program's name. A later ``--`` is an error too, because it may
+    belong to the program, as in ``rm -- *``. So the program is never run with some of its arguments missing.
     """
 
     def parse_args(self, context: click.Context, args: list[str]) -> list[str]:
         start = self._start_of_command(args)
         command = args[start:]
         unclear = [word for word in command if _is_option(word)]
-        if unclear and command[1] != "--" and not context.resilient_parsing:
+        if unclear and not context.resilient_parsing:
             import shlex  # Imported late, so that commands start faster.
 
+            if command[1] == "--":
+                head = f"{context.command_path} {shlex.join([*args[:start], '--', command[0]])}"
+                context.fail(
+                    f"The -- after {command[0]!r} may be meant for dkv or for the command; nothing was run.\n"
+                    f"If the command needs it:\n  {head} {shlex.join(command[1:])}\n"
+                    f"If it only ends dkv's options:\n  {head} {shlex.join(command[2:])}"
+                )
             ours, theirs = self._split_options(command)
             text = f"{unclear[0]!r} may be meant for dkv or for {command[0]!r}; nothing was run."
             if ours:

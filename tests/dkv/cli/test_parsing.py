@@ -42,6 +42,13 @@ def test_the_corrected_command_suggested_by_dkv_lock_puts_lock_options_before_th
     assert result.stderr.endswith(f"dkv lock a {advised}\n")
 
 
+def test_dkv_lock_refuses_a_double_dash_right_after_the_command_and_gives_both_readings(node):
+    result = run("lock a --ttl 5 rm -- -r b", node)
+    assert (result.exit_code, node.seen) == (2, [])
+    advised = [line for line in result.stderr.splitlines() if line.startswith("  ")]
+    assert advised == ["  dkv lock a --ttl 5 -- rm -- -r b", "  dkv lock a --ttl 5 -- rm -r b"]
+
+
 def command_in(words):
     return " ".join(lock_command.make_context("lock", words.split()).params["command"])
 
@@ -52,8 +59,8 @@ def command_in(words):
         ("a --ttl 5 cat - b", "cat - b"),
         ("a --ttl 5", ""),
         ("-- -a ls -h", "ls -h"),
-        ("a ls -- -l", "ls -l"),
-        ("a --ttl 5 ./job -- --ttl 9 -- -h", "./job --ttl 9 -- -h"),
+        ("a -- rm -- -r", "rm -- -r"),
+        ("a --ttl 5 -- ./job --ttl 9 -- -h", "./job --ttl 9 -- -h"),
     ],
 )
 def test_lock_accepts_an_unambiguous_command(words, command):

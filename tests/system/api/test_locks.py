@@ -194,6 +194,16 @@ def test_dkv_lock_runs_a_command_under_the_lock_and_returns_its_exit_code(start:
 
 
 @pytest.mark.real_starts
+def test_a_job_under_dkv_lock_gets_its_callers_environment_and_descriptors(start: Start) -> None:
+    command = Command(start("n1"))
+    job = ("sh", "-c", "env | grep -v ^DKV_LOCK_ | sort; ls /dev/fd; echo kept >&7")
+    for locale in ((), ("LC_CTYPE=C",)):
+        as_cron = ("env", "-i", f"PATH={os.environ['PATH']}", *locale, "sh", "-c", 'exec "$@" 7>&1', "sh")
+        alone = subprocess.check_output([*as_cron, *job], text=True, timeout=60)
+        assert command.begin("jobs", "--", *job, under=as_cron).communicate(timeout=60) == (alone, "")
+
+
+@pytest.mark.real_starts
 def test_the_lock_command_forwards_signals_to_its_job_and_stops_the_job_if_the_lock_is_lost(start: Start) -> None:
     node = start("n1")
     command = Command(node)
