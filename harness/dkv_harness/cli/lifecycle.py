@@ -93,6 +93,7 @@ from dkv_harness.survey.survey import Survey
 def up(view: View, run_dir: RunDir, count: int | None, detach: bool, force: bool, **options: Any) -> None:
     """Start a cluster of COUNT nodes, by default 3. A stopped cluster in the run directory resumes from its data."""
     began = linux.process_began()  # Times are reported as the user sees them, including the interpreter's start.
+    run_dir.forget_failed_start()
     if count is not None and not force and run_dir.load() is None:
         startup.check_room(count)
     system = _system_for(run_dir, options["system"])

@@ -16,7 +16,7 @@ from dkv_harness.cluster.configuration import ports
 
 from dkv.errors import VerbExit
 from dkv.protocol.addresses import machine_names
-from tests.harness.command import VERB_S, Harness
+from tests.harness.command import PORT_OFFSET, VERB_S, Harness
 from tests.harness.foreground import foreground, until_gone, until_serving
 
 pytestmark = pytest.mark.slow
@@ -94,6 +94,17 @@ def test_up_shows_the_last_output_of_a_node_that_dies_at_start(harness: Harness)
     assert "n2 ended with exit code 3" in done.last["error"]
     assert "this disk is on fire" in done.last["error"]
     assert until_gone(harness) == []
+    assert "holds a cluster of 3" in harness.up("2").last["error"], "n1 has run, so the options are kept"
+
+
+@pytest.mark.real_starts
+@pytest.mark.parametrize("options", [("--tokens",), ("--system", "maelstrom")], ids=" ".join)
+def test_up_forgets_the_options_of_a_new_cluster_in_which_no_node_has_run(harness: Harness, options: tuple) -> None:
+    failed = harness.up("2", "--node-command", "false", *options)
+    assert "n1 ended with exit code 1" in failed.last["error"]
+    assert harness.run("logs", "n1").code == 0
+    assert harness.run("up", "1", "-d", "--port-offset", PORT_OFFSET).code == 0
+    assert not (harness.directory / "cluster.secrets" / "root.token").exists()
 
 
 @pytest.mark.real_starts

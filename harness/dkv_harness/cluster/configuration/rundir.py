@@ -32,6 +32,7 @@ from pathlib import Path
 
 from dkv_harness.cluster.configuration import roster as rosters
 from dkv_harness.cluster.configuration.roster import Roster
+from dkv_harness.cluster.configuration.spec import DKV
 from dkv_harness.errors import HarnessError, Refused, UsageError
 from dkv_harness.runtime.masking import hide_arguments, masked
 
@@ -196,6 +197,22 @@ class RunDir:
         draft = self.path / "cluster.json.new"
         draft.write_text(rosters.encode(roster))
         os.replace(draft, self.path / "cluster.json")
+
+    def forget_failed_start(self) -> None:
+        """Delete the roster of a new cluster whose start has ended before any node ran. Logs and data stay.
+
+        A roster without any node's log stays, because a concurrent ``up`` may be about to start that cluster.
+        """
+        roster = self.load()
+        if roster is None or roster.founded or self.supervisor_pid() is not None:
+            return
+        was_tried = any(self.log(name).exists() for name in roster.names)
+        if was_tried and not any(self._has_run(name, roster.system) for name in roster.names):
+            (self.path / "cluster.json").unlink(missing_ok=True)
+
+    def _has_run(self, name: str, system: str) -> bool:
+        """Whether the node has ever run. Only dkv's nodes report that; for other systems, stored data count."""
+        return self.was_ready(name) if system == DKV else not self.is_empty(name)
 
     @contextmanager
     def ignored_by_git_if_new(self) -> Iterator[None]:
