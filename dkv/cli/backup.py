@@ -16,6 +16,7 @@ import click
 
 from dkv.cli.commands import Options, client_command, complain, visible
 from dkv.cli.download import Download, Unsaved
+from dkv.cli.foreign_backups import KeptBackup
 from dkv.errors import ClientExit, DkvError
 from dkv.notation import counted
 from dkv.protocol import backup_format
@@ -90,8 +91,10 @@ def _backup(options: Options, file: str, check: bool, direct: bool) -> None:
     """Save the state of a running cluster in FILE, for "dkv restore".
 
     The backup has every write acknowledged before the command began. FILE is replaced atomically, so a failure leaves
-    an earlier backup intact. A follower serves the backup if possible. Without --timeout, the command waits as long as
-    that node makes progress. A secured cluster requires an admin token.
+    an earlier backup intact. If FILE has a backup of another cluster, that one is kept as FILE.CLUSTER.
+
+    A follower serves the backup if possible. Without --timeout, the command waits as long as that node makes progress.
+    A secured cluster requires an admin token.
 
     FILE "-" is standard output, or standard input with --check. A failure leaves truncated output, which --check and
     "dkv restore" reject.
@@ -138,6 +141,16 @@ def _save(options: Options, file: Path | None, direct: bool) -> Checked:
         line.say("")
         complain(f"trying again after {error.node} failed: {error.message}")
 
+    def kept(backup: KeptBackup) -> None:
+        line.say("")
+        if backup.cluster is None:
+            complain(f"{file} could not be read, and may be another cluster's backup. It is kept as {backup.path}.")
+        else:
+            complain(
+                f"{file} had a backup of another cluster, {backup.cluster}. It is kept as {backup.path}. "
+                "If you did not expect a new cluster, the data may have been lost; restore that file."
+            )
+
     try:
         with working() as line:
             return Download(
@@ -145,6 +158,7 @@ def _save(options: Options, file: Path | None, direct: bool) -> Checked:
                 waiting=lambda node: line.say(f"{node} prepares the backup"),
                 progress=partial(line.count, "receiving"),
                 failed=failed,
+                kept=kept,
             ).save(file and Path(os.path.realpath(file)), direct=direct)
     except Unsaved as error:
         complain(f"{file or 'standard output'} cannot be written: {error}. No backup was saved.")

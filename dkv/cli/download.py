@@ -3,6 +3,8 @@
 A file gets its final name only when it is complete, verified and on disk. Standard output gets the backup's last bytes
 only after the whole backup was verified. So a failure always leaves truncated output, which every reader of backups
 refuses.
+
+A backup replaces only a backup of the same cluster. Any other is renamed first (``foreign_backups``).
 """
 
 from __future__ import annotations
@@ -20,6 +22,7 @@ from pathlib import Path
 from typing import Any, Final, cast
 
 from dkv.cli.commands import TIMEOUT_S, Options, Unwritten, rows_of, write_bytes
+from dkv.cli.foreign_backups import KeptBackup, keep_if_foreign
 from dkv.client.kernel.retry import Retry
 from dkv.client.requests.arguments import credentials
 from dkv.client.requests.protocol import Reply, Request, parse_refusal
@@ -88,16 +91,19 @@ class Download:
         waiting: Callable[[str], None],
         progress: Callable[[int, int], None],
         failed: Callable[[DkvError], None],
+        kept: Callable[[KeptBackup], None],
     ) -> None:
         """Store the options, and the callbacks that report on the download.
 
         ``waiting(node)`` is called before a node is asked, ``progress(done, total)`` with the bytes received, and
-        ``failed(error)`` for each failed attempt that is followed by another.
+        ``failed(error)`` for each failed attempt that is followed by another. ``kept(backup)`` is called when the
+        file had another cluster's backup, which has been renamed.
         """
         self._options = options
         self._waiting = waiting
         self._progress = progress
         self._failed = failed
+        self._kept = kept
         self._deadline = time.monotonic() + (options.timeout or float("inf"))
         self._cluster = ""
         self._has_piped = False
@@ -117,7 +123,9 @@ class Download:
                     self._left_s(PAUSE_S)
                     self._failed(errors[-1])
                 try:
-                    with self._pipe() if path is None else _part_of(path) as write:
+                    if path is not None:
+                        return self._fetch_into_file(node, path)
+                    with self._pipe() as write:
                         return self._fetch(node, write)
                 except Unauthorized, Forbidden:
                     raise
@@ -132,6 +140,22 @@ class Download:
                         nodes.remove(node)
         # Prefer an error that a node sent, which explains more than a failure to reach one.
         raise next((error for error in reversed(errors) if not isinstance(error, Unreachable)), errors[-1])
+
+    def _fetch_into_file(self, node: str, path: Path) -> Checked:
+        """Write to a temporary file that replaces ``path`` if the backup is complete, and is removed otherwise."""
+        part = path.with_name(f".dkv-{secrets.token_hex(8)}.part")
+        try:
+            with _saving(), closing(OS_FILES.create(part)) as file:
+                checked = self._fetch(node, file.write)
+                file.sync()
+                if kept := keep_if_foreign(path, checked.manifest.cluster):
+                    self._kept(kept)
+                OS_FILES.rename(part, path)
+                OS_FILES.fsync_directory(path.parent)
+        finally:
+            with suppress(OSError):
+                part.unlink()
+        return checked
 
     @contextmanager
     def _pipe(self) -> Iterator[Write]:
@@ -234,21 +258,6 @@ class _Reader(io.RawIOBase):
 
     def readinto(self, buffer: Any) -> int:
         return self._receive(buffer)
-
-
-@contextmanager
-def _part_of(path: Path) -> Iterator[Write]:
-    """Write to a temporary file that replaces ``path`` if the block succeeds, and is removed otherwise."""
-    part = path.with_name(f".dkv-{secrets.token_hex(8)}.part")
-    try:
-        with _saving(), closing(OS_FILES.create(part)) as file:
-            yield file.write
-            file.sync()
-            OS_FILES.rename(part, path)
-            OS_FILES.fsync_directory(path.parent)
-    finally:
-        with suppress(OSError):
-            part.unlink()
 
 
 @contextmanager

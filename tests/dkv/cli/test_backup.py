@@ -9,15 +9,17 @@ import sys
 import threading
 from contextlib import ExitStack
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 
 import pytest
 
 from dkv.cli import download
 from dkv.cli.download import candidates
 from tests.system.commands import dkv
-from tests.system.kept_backup import NEWEST
+from tests.system.kept_backup import NEWEST, NEWEST_SHARDED
 
 BACKUP = NEWEST.read_bytes()
+OF_ANOTHER_CLUSTER = NEWEST_SHARDED.read_bytes()
 
 
 def refusal(status, code):
@@ -87,6 +89,41 @@ def test_a_backup_to_an_unusable_path_or_full_disk_fails_and_leaves_no_file(serv
     monkeypatch.setattr("dkv.runtime.files.write_all", full)
     assert "No space" in dkv("backup", tmp_path / "file", *reach, code=5).stderr
     assert os.listdir(tmp_path) == ["pipe"]
+
+
+def files_in(folder):
+    return {path.name: path.read_bytes() for path in folder.iterdir()}
+
+
+def test_a_backup_of_another_cluster_is_kept_under_a_name_with_its_id(serve, tmp_path):
+    file = tmp_path / "daily"
+    file.write_bytes(OF_ANOTHER_CLUSTER)
+    kept = f"daily.{json.loads(dkv('backup', '--check', file, '-o', 'json').stdout)['cluster']}"
+    dkv("backup", file, "--direct", "-n", serve(200, BACKUP[:-1]), code=4)
+    assert files_in(tmp_path) == {"daily": OF_ANOTHER_CLUSTER}
+
+    reach = ("--direct", "-n", serve(200, BACKUP))
+    assert f"It is kept as {tmp_path / kept}." in dkv("backup", file, *reach).stderr
+    assert dkv("backup", file, *reach).stderr == ""
+    assert files_in(tmp_path) == {"daily": BACKUP, kept: OF_ANOTHER_CLUSTER}
+
+    file.write_bytes(OF_ANOTHER_CLUSTER[:-1])
+    dkv("backup", file, *reach)
+    assert files_in(tmp_path) == {"daily": BACKUP, kept: OF_ANOTHER_CLUSTER, f"{kept}.2": OF_ANOTHER_CLUSTER[:-1]}
+
+
+@pytest.mark.parametrize("is_readable", [True, False], ids=["damaged header", "no permission"])
+def test_a_backup_whose_cluster_cannot_be_read_is_kept(serve, tmp_path, monkeypatch, is_readable):
+    def refuse(*arguments):
+        raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
+
+    earlier = BACKUP[:30] + b"rot" + BACKUP[33:] if is_readable else BACKUP
+    (tmp_path / "daily").write_bytes(earlier)
+    with monkeypatch.context() as patch:
+        if not is_readable:
+            patch.setattr(Path, "open", refuse)
+        assert "could not be read" in dkv("backup", tmp_path / "daily", "--direct", "-n", serve(200, BACKUP)).stderr
+    assert files_in(tmp_path) == {"daily": BACKUP, "daily.unknown": earlier}
 
 
 def test_a_backup_prefers_followers_to_the_leader_as_the_source():
