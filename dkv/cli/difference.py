@@ -19,6 +19,9 @@ from dkv.client.requests.scans import Item
 
 SEPARATORS: Final = ("/", ":")
 
+NAME_ENDS: Final = (*SEPARATORS, ".", "-", "_", "|")
+"""A prefix that ends in one of these has a whole name. So it does not match a longer name by mistake."""
+
 
 @dataclass(frozen=True, slots=True)
 class Content:
@@ -78,25 +81,32 @@ class Change:
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """The changes in the order of their keys, and the number of keys that need none."""
+    """The changes in the order of their keys, and the number of keys that need none.
+
+    ``skipped`` is the number of the file's keys that were left out of the comparison.
+    """
 
     changes: list[Change]
     unchanged: int
+    skipped: int = 0
 
     @property
     def counts(self) -> dict[str, int]:
         added = sum(change.old is None for change in self.changes)
         deleted = sum(change.new is None for change in self.changes)
         changed = len(self.changes) - added - deleted
-        return {"added": added, "changed": changed, "deleted": deleted, "unchanged": self.unchanged}
+        counts = {"added": added, "changed": changed, "deleted": deleted, "unchanged": self.unchanged}
+        if self.skipped:
+            counts["skipped"] = self.skipped
+        return counts
 
     @property
     def size_bytes(self) -> int:
         return sum(change.size_bytes for change in self.changes)
 
 
-def difference_of(stored: Iterable[Item], wanted: Mapping[str, Content]) -> Difference:
-    """Return the changes that make the ``stored`` keys equal to the ``wanted`` ones.
+def difference_of(stored: Iterable[Item], wanted: Mapping[str, Content], skipped: Collection[str] = ()) -> Difference:
+    """Return the changes that make the ``stored`` keys equal to the ``wanted`` ones, except for ``skipped`` keys.
 
     A key with a TTL on either side is never equal: a stored TTL is running out, and a wanted one counts from now.
     """
@@ -104,6 +114,8 @@ def difference_of(stored: Iterable[Item], wanted: Mapping[str, Content]) -> Diff
     changes = []
     unchanged = 0
     for item in stored:
+        if item.key in skipped:
+            continue
         old = Content(item.value, item.ttl)
         new = missing.pop(item.key, None)
         if old == new and old.ttl_s is None:
@@ -111,10 +123,21 @@ def difference_of(stored: Iterable[Item], wanted: Mapping[str, Content]) -> Diff
         else:
             changes.append(Change(item.key, old, new))
     changes += [Change(key, None, new) for key, new in missing.items()]
-    return Difference(sorted(changes, key=lambda change: change.key), unchanged)
+    return Difference(sorted(changes, key=lambda change: change.key), unchanged, len(skipped))
 
 
 def folder_of(prefix: str, keys: Collection[str]) -> str:
-    """Return ``prefix`` with the separator that follows it in all ``keys``, or without one if there is none."""
+    """Return ``prefix``, with the separator that follows it in all ``keys`` if it seems to lack that separator."""
+    if prefix.endswith(NAME_ENDS):
+        return prefix
     folders = (prefix + separator for separator in SEPARATORS)
     return next((folder for folder in folders if all(key.startswith(folder) for key in keys)), prefix)
+
+
+def common_prefix(keys: Collection[str]) -> str:
+    """Return the longest prefix of all ``keys``, of which there must be at least one."""
+    prefix = min(keys)
+    last = max(keys)
+    while not last.startswith(prefix):
+        prefix = prefix[:-1]
+    return prefix

@@ -34,6 +34,8 @@ class Exporter:
 
     ``allows_slow_link`` permits a longer timeout. If a page fails although its cluster is still alive, the page is
     then requested again with a long timeout, which also applies to all later pages.
+
+    After a complete ``scan``, a watch from ``token`` has every change since its snapshot.
     """
 
     def __init__(self, client: Client, *, allows_slow_link: bool) -> None:
@@ -42,19 +44,24 @@ class Exporter:
         self._has_long_timeout = False
         self._tries_one_page = False
         self._window = TransferWindow(PAGE_KEYS_MIN, PAGE_KEYS_MAX)
+        self.token = ""
 
     def scan(self, prefix: str) -> Iterator[Item]:
         paging = Paging(prefix, "", None, self._window.size, snapshot=True, convert=Item.of)
         self._tries_one_page = self._has_few_keys(prefix)
         yield from self._client._scan(paging, self._fetch_and_resize)
+        self.token = paging.token or ""
+
+    def keys(self, prefix: str) -> Iterator[str]:
+        """List the keys without their values, and without a snapshot."""
+        return self._client._scan(_key_paging(prefix), self._fetch)
 
     def _has_few_keys(self, prefix: str) -> bool:
         """Whether the export has few enough keys that it may fit into one page.
 
         A single page needs no snapshot, which could expire while a slow consumer reads the output.
         """
-        names = Paging(prefix, "", None, PAGE_KEYS_MAX, snapshot=False, convert=key_of, keys_only=True)
-        return self._fetch(names).value.next is None
+        return self._fetch(_key_paging(prefix)).value.next is None
 
     def _fetch_and_resize(self, paging: Paging[Any]) -> Done[Page]:
         if self._tries_one_page:
@@ -107,3 +114,7 @@ class Exporter:
         page = in_thread(lambda: client._drive(client._process_states.get(), call, paging.node, SLOW_TIMEOUT_S))
         slow_requests.wait_while_alive(client, page, paging.node)
         return page.result()
+
+
+def _key_paging(prefix: str) -> Paging[str]:
+    return Paging(prefix, "", None, PAGE_KEYS_MAX, snapshot=False, convert=key_of, keys_only=True)

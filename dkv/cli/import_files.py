@@ -81,11 +81,6 @@ def _is_utf8(raw: bytes) -> bool:
     return raw.decode(errors="ignore").encode() == raw
 
 
-def marked_as_incomplete(line: bytes) -> bytes:
-    """Return a line of an export with the field of ``INCOMPLETE`` added."""
-    return line.removesuffix(b"}\n") + INCOMPLETE + b"\n"
-
-
 def ends_incomplete_export(raw: bytes) -> bool:
     """Whether this line says that the export is incomplete. A signal may have cut off another line in front of it."""
     return raw.rstrip().endswith(INCOMPLETE)

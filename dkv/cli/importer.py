@@ -17,18 +17,17 @@ import sys
 import time
 from codecs import BOM_UTF8
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from concurrent.futures import Future, wait
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import chain, islice
-from typing import Annotated, BinaryIO, Final
+from typing import Annotated, Final
 
 import msgspec
 
 from dkv.cli.commands import TIMEOUT_S, value_limit
-from dkv.cli.foreign_formats import refuse_foreign
-from dkv.cli.import_files import LINE_BYTES_MAX, LINE_FORM, command_of, ends_incomplete_export, lines_of
+from dkv.cli.import_files import LINE_BYTES_MAX, LINE_FORM, command_of, ends_incomplete_export
 from dkv.cli.slow_requests import CHECK_TIMEOUT_S, SLOW_TIMEOUT_S, wait_while_alive
 from dkv.client.requests import calls
 from dkv.client.requests.calls import Command
@@ -138,12 +137,9 @@ class Importer:
         self.next_line = first
         self.stored = self.kept = 0
 
-    def run(self, file: BinaryIO) -> Iterator[None]:
-        """Import the file, yielding after each batch.
-
-        Raises ``ForeignFile``, or a ``DkvError`` that says which lines are stored.
-        """
-        for number, raws in _portions(file, self.next_line, self._window):
+    def run(self, lines: Iterable[bytes]) -> Iterator[None]:
+        """Import a file's lines, yielding after each batch. Raises a ``DkvError`` that says which lines are stored."""
+        for number, raws in _portions(lines, self.next_line, self._window):
             self._send(self._plain_batch(number, raws) or self._batch(number, raws))
             yield
         self._finish()
@@ -176,7 +172,7 @@ class Importer:
             except ValueError as error:
                 self._send(batch)
                 self._finish()
-                raise self._unreadable(number, error, raws[number - first :]) from None
+                raise self._unreadable(number, error, raw) from None
             key = command["key"]
             batch.numbers.append(number)
             batch.commands.append(command)
@@ -186,18 +182,13 @@ class Importer:
             )
         return batch
 
-    def _unreadable(self, number: int, error: ValueError, rest: list[bytes]) -> BadRequest:
-        """Return the error for line ``number``, or raise ``ForeignFile``.
-
-        ``rest`` holds that line and the following ones that were read.
-        """
-        if ends_incomplete_export(rest[0]):
+    def _unreadable(self, number: int, error: ValueError, raw: bytes) -> BadRequest:
+        """Return the error for line ``number``, which is ``raw``."""
+        if ends_incomplete_export(raw):
             return BadRequest(
                 f"Line {number} says that the export was incomplete. The lines before it are stored. "
                 "To get the missing keys, repeat the export and the import."
             )
-        if not (self.stored or self.kept):
-            refuse_foreign(rest)
         return BadRequest(
             f"Line {number} is not a valid line of an export: {error}. {LINE_FORM} {self.where_it_stands()}"
         )
@@ -379,9 +370,9 @@ def _new_id() -> str:
     return secrets.token_urlsafe(12)
 
 
-def _portions(file: BinaryIO, first: int, window: TransferWindow) -> Iterator[tuple[int, list[bytes]]]:
+def _portions(all_lines: Iterable[bytes], first: int, window: TransferWindow) -> Iterator[tuple[int, list[bytes]]]:
     """Yield the lines from ``first`` on in batches, each with the number of its first line."""
-    lines = islice(lines_of(file), min(first - 1, sys.maxsize), None)
+    lines = islice(all_lines, min(first - 1, sys.maxsize), None)
     head, fits = _read_one_batch(lines)
     if not fits:
         yield from _split(chain(head, lines), first, window)

@@ -11,18 +11,16 @@ from __future__ import annotations
 
 import shlex
 from codecs import BOM_UTF8
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from itertools import chain
-from typing import BinaryIO, Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from dkv.cli.commands import complain
-from dkv.cli.difference import Content, Difference, difference_of, folder_of
+from dkv.cli.commands import TIMEOUT_S, complain
+from dkv.cli.difference import Content, Difference, common_prefix, difference_of, folder_of
 from dkv.cli.exporter import Exporter
-from dkv.cli.foreign_formats import refuse_foreign
-from dkv.cli.import_files import LINE_BYTES_MAX, LINE_FORM, command_of, ends_incomplete_export, lines_of
+from dkv.cli.import_files import LINE_BYTES_MAX, LINE_FORM, command_of, ends_incomplete_export
 from dkv.cli.importer import (
     BATCH_BYTES_MAX,
     BATCH_LINES_MAX,
@@ -34,11 +32,14 @@ from dkv.cli.importer import (
     run_while_busy,
 )
 from dkv.cli.slow_requests import CHECK_TIMEOUT_S, SLOW_TIMEOUT_S, wait_while_alive
+from dkv.client.outages import Subject
 from dkv.client.requests import calls
 from dkv.client.sync import Client
+from dkv.client.watches.watching import MirrorTerms
 from dkv.errors import BadRequest, CasMismatch, DkvError, Outcome, TooLarge, UnknownOutcome
 from dkv.kv.commands import KEY_BYTES_MAX, VALUE_BYTES_MAX, VALUE_BYTES_MOST, utf8_bytes
 from dkv.notation import quoted
+from dkv.protocol.positions import entries_until
 from dkv.runtime.daemon_thread import in_thread
 
 _UNCHANGED: Final = "Nothing was changed."
@@ -48,14 +49,20 @@ _MAY_LACK_EXPIRED: Final = (
 )
 
 
-def read_contents(file: BinaryIO, prefix: str) -> dict[str, Content]:
-    """Return what each key of the file is to hold. Raises ``BadRequest`` or ``ForeignFile``.
+class Comparison(NamedTuple):
+    """A ``difference``, and the ``token`` of the snapshot from which it was computed."""
+
+    difference: Difference
+    token: str
+
+
+def read_contents(lines: Iterable[bytes], prefix: str) -> dict[str, Content]:
+    """Return what each key of the file is to hold. Raises ``BadRequest``.
 
     The last line of a key wins, with a warning if its value differs from that of an earlier line.
     """
     contents: dict[str, Content] = {}
     numbers: dict[str, int] = {}
-    lines = lines_of(file)
     for number, marked in enumerate(lines, 1):
         raw = marked.removeprefix(BOM_UTF8)  # On any line, since files may have been concatenated.
         if not raw.strip():
@@ -65,8 +72,6 @@ def read_contents(file: BinaryIO, prefix: str) -> dict[str, Content]:
         try:
             key, content = _parse(raw)
         except ValueError as error:
-            if not contents:
-                refuse_foreign(chain([raw], lines))
             raise BadRequest(
                 f"Line {number} is not a valid line of an export: {error}. {LINE_FORM} {_UNCHANGED}"
             ) from None
@@ -84,7 +89,7 @@ def read_contents(file: BinaryIO, prefix: str) -> dict[str, Content]:
         numbers[key] = number
     if not contents:
         raise BadRequest(
-            f"The file has no keys, as after a failed export. {_UNCHANGED} "
+            f"The file has no keys to write, as after a failed export. {_UNCHANGED} "
             f"To delete all keys that begin with {quoted(prefix)}, use dkv delete --prefix."
         )
     return contents
@@ -99,12 +104,40 @@ def _parse(raw: bytes) -> tuple[str, Content]:
     return command["key"], Content.of(command)
 
 
-def find_difference(
-    client: Client, prefix: str, wanted: Mapping[str, Content], *, allows_slow_link: bool
-) -> Difference:
+def compare(
+    client: Client, prefix: str, wanted: Mapping[str, Content], skipped: Collection[str], *, allows_slow_link: bool
+) -> Comparison:
     """Compare one snapshot of the keys under ``prefix`` with ``wanted``."""
+    exporter = Exporter(client, allows_slow_link=allows_slow_link)
     with _saying_what_is_written():
-        return difference_of(Exporter(client, allows_slow_link=allows_slow_link).scan(prefix), wanted)
+        difference = difference_of(exporter.scan(prefix), wanted, skipped)
+    return Comparison(difference, exporter.token)
+
+
+def is_proven_unchanged(client: Client, prefix: str, token: str) -> bool:
+    """Whether a watch of ``prefix`` gets from ``token`` to the present without an event. Any failure gives False.
+
+    A renewal causes no event. But another run renews only keys with a TTL, which are in every difference anyway.
+    """
+    try:
+        goal = _present_token(client, prefix)
+        terms = MirrorTerms(client._health(Subject.WATCH), cluster="", goal=goal)
+        with client._watch(prefix, token, timeout_s=TIMEOUT_S, mirror=terms) as watch:
+            while entries_until(token, goal):
+                changes = watch._next_changes()
+                if changes.events:
+                    return False
+                token = changes.token
+    except DkvError:
+        return False
+    return True
+
+
+def _present_token(client: Client, prefix: str) -> str:
+    """Return a position after all writes under ``prefix``. Only a snapshot waits for all open transactions there."""
+    keys = client.keys(prefix, snapshot=True, page_size=1)
+    next(keys, None)
+    return keys.token or ""
 
 
 def check_neighbours(difference: Difference, prefix: str, wanted: Mapping[str, Content]) -> None:
@@ -114,7 +147,7 @@ def check_neighbours(difference: Difference, prefix: str, wanted: Mapping[str, C
     """
     folder = folder_of(prefix, wanted)
     for change in difference.changes:
-        if not change.key.startswith(folder):
+        if change.key != prefix and not change.key.startswith(folder):
             raise BadRequest(
                 f"All keys of the file begin with {folder!r}, but the prefix {prefix!r} would also delete "
                 f"{change.key!r}. {_UNCHANGED} Use --replace {shlex.quote(folder)}. If the keys outside that prefix "
@@ -178,7 +211,7 @@ def _write_slowly(client: Client, call: calls.Call[Answers], first_key: str, che
     written.result()
 
 
-def add_expired(client: Client, prefix: str, difference: Difference, *, allows_slow_link: bool) -> None:
+def add_expired(client: Client, difference: Difference, *, allows_slow_link: bool) -> None:
     """Add the keys that the written difference could not renew, because they had expired since the scan.
 
     A transaction of more than 128 commands has no replies that would tell which keys those are. So the keys are listed.
@@ -187,8 +220,8 @@ def add_expired(client: Client, prefix: str, difference: Difference, *, allows_s
     if not missing:
         return
     try:
-        for item in Exporter(client, allows_slow_link=allows_slow_link).scan(prefix):
-            missing.pop(item.key, None)
+        for key in Exporter(client, allows_slow_link=allows_slow_link).keys(common_prefix(missing)):
+            missing.pop(key, None)
         for key, content in missing.items():
             with suppress(CasMismatch):  # Its owner has set it again, and needs to keep that revision.
                 client.set(key, content.value, ttl=content.ttl_s, cas=0)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gzip
 import json
+import select
 import shutil
 import signal
 import subprocess
@@ -15,7 +16,7 @@ import click
 import pytest
 from click.testing import CliRunner, Result
 
-from dkv.cli import bulk, importer
+from dkv.cli import bulk, export_output, importer
 from dkv.cli.bulk import bulk_commands
 
 
@@ -90,6 +91,21 @@ def test_an_interrupted_export_reports_that_it_is_incomplete_and_leaves_whole_li
     assert imported.exit_code == 1
     assert "Line 3 says that the export was incomplete. The lines before it are stored." in imported.stderr
     assert [command["key"] for command in node.seen[-1].command] == ["a", "é"]
+
+
+def test_an_export_that_is_killed_after_any_write_is_refused(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    sizes = [10] * 500 + [2 * select.PIPE_BUF] + [10] * 3000
+    items = [{"key": f"a{number}", "val": "}" * size} for number, size in enumerate(sizes)]
+    node.script = [page(node, [item | {"revision": 1} for item in items])]
+    writes: list[bytes] = []
+    monkeypatch.setattr(export_output, "write_bytes", writes.append)
+    assert run("export", "-n", node.address).exit_code == 0
+    assert [json.loads(line) for line in b"".join(writes).splitlines()] == items
+    assert sum(len(each) > select.PIPE_BUF for each in writes) == 1
+    for count in range(1, len(writes)):
+        replaced = run("import", "--replace", "a", "-n", node.address, input=b"".join(writes[:count]))
+        assert replaced.exit_code == 1
+        assert "as if the file had been cut off there" in replaced.stderr
 
 
 def test_an_export_that_fails_before_its_first_key_is_empty_and_replaces_nothing(node: Any) -> None:
@@ -204,6 +220,18 @@ def test_a_signal_leaves_whole_lines_and_marks_the_export_as_incomplete(node: An
 
 @pytest.mark.slow
 @pytest.mark.real_starts
+def test_an_export_that_is_killed_while_its_reader_is_behind_ends_in_an_open_line(node: Any) -> None:
+    value = "v" * (64 - len('{"key":"k","val":""}\n'))  # So each page of the pipe could end with a line.
+    node.script = [page(node, [{"key": "k", "val": value, "revision": 1}] * 1000, "t")]
+    with subprocess.Popen([sys.executable, "-m", "dkv", "export", "-n", node.address], stdout=subprocess.PIPE) as child:
+        assert child.stdout is not None
+        start = child.stdout.read(10_000)
+        child.kill()
+        assert (start + child.stdout.read()).endswith(b'v"')
+
+
+@pytest.mark.slow
+@pytest.mark.real_starts
 def test_sigterm_ends_an_export_whose_reader_has_stopped_reading(node: Any) -> None:
     node.script = [page(node, [{"key": "k", "val": "v" * 1_000_000, "revision": 1}], "t")]
     with subprocess.Popen([sys.executable, "-m", "dkv", "export", "-n", node.address], stdout=subprocess.PIPE) as child:
@@ -269,17 +297,14 @@ CONSUL = [{"key": "a/b", "flags": 0, "value": "w6k="}, {"key": "c", "flags": 0, 
 @pytest.mark.parametrize(
     ("data", "named"),
     [
-        (json.dumps(ETCD).encode(), "an export of etcd"),
-        (json.dumps(ETCD, indent=2).encode("utf-16"), "an export of etcd"),
-        (json.dumps(KVS[0]).encode(), "an export of etcd"),
+        (json.dumps(KVS[0]).encode(), "etcd's keys in a form that dkv does not read"),
         (bytes(8) + b"\4" + bytes(7) + b"\xed\xda\x0c\xed\2" + bytes(99), "a snapshot of etcd"),
-        (json.dumps(CONSUL, indent="\t").encode(), "an export of Consul"),
-        (b'[{"LockIndex":0,"Key":"a","Flags":0,"Value":"w6k="}]', "an answer of Consul's HTTP API"),
+        (json.dumps(CONSUL[0]).encode(), "Consul's keys in a form that dkv does not read"),
         (gzip.compress(TWO_LINES.encode(), mtime=0), "compressed by gzip"),
         (json.dumps([{"key": "a", "val": "1"}], indent=1).encode("utf-8-sig"), "a JSON array"),
         (TWO_LINES.replace("\n", "").encode(), "text whose lines end with CR alone"),
     ],
-    ids=["etcd", "etcd, indented", "one key of etcd", "snapshot", "Consul", "Consul's API", "gzip", "array", "CR"],
+    ids=["one key of etcd", "snapshot", "one key of Consul", "gzip", "array", "CR"],
 )
 def test_import_of_another_systems_export_names_its_format_and_stores_nothing(
     node: Any, data: bytes, named: str
@@ -326,12 +351,3 @@ def test_the_advised_conversion_of_indented_json_works(node: Any) -> None:
 def test_import_does_not_mistake_a_value_containing_etcd_or_consul_json_for_their_export_format(node: Any) -> None:
     result, _ = imported(node, line("a", val=json.dumps([ETCD, CONSUL]), ttl=-1).encode())
     assert "Line 1 is not a valid line of an export" in result.stderr
-
-
-@pytest.mark.skipif(shutil.which("jq") is None, reason="jq is not installed")
-@pytest.mark.parametrize("export", [ETCD, CONSUL], ids=["etcd", "Consul"])
-def test_the_suggested_jq_program_converts_a_foreign_export_for_import(node: Any, export: Any) -> None:
-    data, node.script = json.dumps(export).encode(), [stored(node, 2)]
-    program = imported(node, data)[0].stderr.split("'")[1]
-    lines = subprocess.run(["jq", "-c", program], input=data, capture_output=True, check=True).stdout
-    assert imported(node, lines)[1] == [("a/b", "é"), ("c", "")]

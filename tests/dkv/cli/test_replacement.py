@@ -12,9 +12,10 @@ import subprocess
 import pytest
 from click.testing import CliRunner
 
-from dkv.cli.difference import Change, Content, Difference, difference_of
+from dkv.cli.difference import Change, Content, Difference, common_prefix, difference_of
 from dkv.cli.foreign_formats import ForeignFile
-from dkv.cli.import_files import LINE_BYTES_MAX
+from dkv.cli.import_files import LINE_BYTES_MAX, lines_of
+from dkv.cli.import_source import read_source
 from dkv.cli.importer import BATCH_BYTES_MAX, BATCH_LINES_MAX
 from dkv.cli.main import program
 from dkv.cli.replacement import check_neighbours, check_size, read_contents
@@ -66,7 +67,12 @@ def test_changes_are_counted_and_in_the_order_of_their_keys():
     [
         ("shop", "shop/a shop/b", "shop/c shop-staging/a", r"delete 'shop-staging/a'.* --replace shop/\."),
         ("shop", "shop:a", "shop/a", r"delete 'shop/a'.* --replace shop:\."),
-        ("shop", "shop/a", "shop", "delete 'shop'"),
+        ("shop", "shop/a", "shop shops", "delete 'shops'"),
+        ("{shop}", "{shop}/a", "{shop}-staging/a", "delete '{shop}-staging/a'"),
+        ("shop", "shop/a", "shop", None),
+        ("redirects:", "redirects:/old", "redirects:default", None),
+        ("redirects.", "redirects./old", "redirects.default", None),
+        ("hosts/", "hosts/::1", "hosts/10.0.0.1", None),
         ("$x", "$x/a", "$xy", r"--replace '\$x/'"),
         ("shop", "shop/a", "shop/b", None),
         ("shop", "shop/a shop:a", "shops", None),
@@ -84,6 +90,11 @@ def test_a_key_beside_the_files_folder_is_not_deleted(prefix, in_file, stored, a
     else:
         with pytest.raises(BadRequest, match=advice):
             check_neighbours(difference, prefix, wanted)
+
+
+@pytest.mark.parametrize(("keys", "prefix"), [("a/1", "a/1"), ("a/12 a/1 a/13", "a/1"), ("a/1 b/1 a/2", "")])
+def test_the_common_prefix_of_keys(keys, prefix):
+    assert common_prefix(keys.split()) == prefix
 
 
 HALF = BATCH_BYTES_MAX // 2 - len('{"key":"k","val":""}\n')
@@ -130,7 +141,7 @@ FILE = line("app/a", "first") + line("app/é", "/w==", encoding="base64", ttl=5)
     ids=["plain", "no last line break", "Notepad", "PowerShell", "concatenated"],
 )
 def test_a_file_is_read_however_it_was_saved_and_the_last_line_of_a_key_wins(saved):
-    assert read_contents(io.BytesIO(saved), "app/") == {"app/a": Content("ü"), "app/é": Content(b"\xff", 5)}
+    assert read_contents(lines_of(io.BytesIO(saved)), "app/") == {"app/a": Content("ü"), "app/é": Content(b"\xff", 5)}
 
 
 def run(node, *words, stdin=FILE):
@@ -176,10 +187,10 @@ def test_a_refusal_sends_nothing(node, words, stdin, code, text):
 
 
 def test_only_the_start_of_a_wrong_file_is_read():
-    file = io.BytesIO(b'{"kvs":[{"key":"YQ==","value":"' + b"A" * 2 * LINE_BYTES_MAX)
+    file = io.BytesIO(b'[{"key":"a","val":"' + b"A" * 2 * LINE_BYTES_MAX)
     file.close = lambda: None
-    with pytest.raises(ForeignFile, match="etcd"):
-        read_contents(file, "app/")
+    with pytest.raises(ForeignFile, match="a JSON array"):
+        read_source(file, overwrites=True, deletes=True)
     assert file.tell() < 1.1 * LINE_BYTES_MAX
 
 
@@ -273,10 +284,12 @@ GRANTED = Answer(200, {"token": 5, "ttl": 10.0, "waited": 0.0})
 
 
 def serve(node, *, scans, writes=(COMMITTED,), locks=(GRANTED,)):
-    """Answer each kind of request from its own list, whose last answer is repeated."""
+    """Answer each kind of request from its own list, whose last answer is repeated. A watch is refused."""
     scripts = {"GET": list(scans), "POST": list(writes), "PUT": list(locks), "DELETE": [Answer(200, {"found": True})]}
 
     def answer(request):
+        if request.path.startswith("/v1/watch"):
+            return refusal(410, "COMPACTED")
         script = scripts[request.method]
         return script.pop(0) if len(script) > 1 else script[0]
 
@@ -306,8 +319,14 @@ def test_a_real_run_writes_under_the_lock_and_names_keys_without_values(node):
     result = run(node, *REPLACE, stdin=line("app/a") + line("app/c", "secret", ttl=5) + line("app/d"))
     assert result.stdout == "ok, 1 added, 2 changed, 1 deleted, 0 unchanged\n"
     assert result.stderr == "dkv: changed app/a\ndkv: deleted app/b\\x1b\ndkv: renewed app/c\n"
-    assert [seen.method for seen in node.seen] == ["GET", "GET", "PUT", "GET", "GET", "POST", "GET", "GET", "DELETE"]
+    assert [seen.method for seen in node.seen] == ["GET", "GET", "PUT", *4 * ["GET"], "POST", "GET", "DELETE"]
+    assert node.seen[-2].path.startswith("/v1/kv?prefix=app%2Fc&limit=1000&keys=1&")
     assert node.seen[2].path.startswith("/v1/locks/app%2F%3Areplace?")
+
+
+def test_a_run_compares_again_under_the_lock_if_its_watch_fails(node):
+    serve(node, scans=[page(), page(), page({"key": "app/later", "val": "v"})])
+    assert run(node, *REPLACE).stdout == "ok, 2 added, 0 changed, 1 deleted, 0 unchanged\n"
 
 
 def test_a_run_without_a_difference_only_reads(node):
@@ -334,7 +353,7 @@ def test_the_lock_outlasts_the_write_on_a_slow_link(node, size_bytes, ttl_s):
 )
 def test_a_key_that_expires_before_its_renewal_is_added_afterwards(node, answer, code):
     items = [{"key": key, "val": "v", "ttl": 0.1} for key in ("app/a", "app/b")]
-    serve(node, scans=[*4 * [page(*items)], page(items[1])], writes=[COMMITTED, answer])
+    serve(node, scans=[*5 * [page(*items)], page(items[1])], writes=[COMMITTED, answer])
     result = run(node, *REPLACE, stdin=line("app/a", ttl=60) + line("app/b", ttl=60))
     assert (result.exit_code, "The difference is written, but" in result.stderr) == (code, bool(code))
     transaction, addition = written(node)

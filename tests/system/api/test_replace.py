@@ -9,6 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from dkv.cli.exporter import Exporter
+from dkv.cli.replacement import compare, is_proven_unchanged
 from dkv.client import Client, Set
 from dkv.slots import slot_of
 from tests.system.commands import dkv
@@ -115,6 +117,28 @@ def test_two_runs_take_turns_and_leave_one_of_the_files(client, tmp_path):
         assert [run.wait(PATIENCE_S) for run in runs] == [0, 0]
     assert values(client) in files
     assert client.lock_state("app/:replace").holder is None
+
+
+def test_a_run_reads_the_values_once_unless_a_key_has_changed_since(client, monkeypatch):
+    monkeypatch.setattr("dkv.cli.replacement.TIMEOUT_S", PATIENCE_S)
+    client.batch([Set(f"app/{number}", "v") for number in range(20)])
+    for write, is_unchanged in [
+        (lambda: client.set("apple", "outside"), True),
+        (lambda: client.set("app/7", "changed"), False),
+        (lambda: client.delete("app/8"), False),
+        (lambda: client.delete_prefix("ap"), False),
+    ]:
+        _, token = compare(client, "app/", {}, (), allows_slow_link=False)
+        write()
+        assert is_proven_unchanged(client, "app/", token) == is_unchanged
+
+    scanned = []
+    scan = Exporter.scan
+    monkeypatch.setattr(Exporter, "scan", lambda self, prefix: scanned.append(prefix) or scan(self, prefix))
+    file = b'{"key": "app/a", "val": "v", "ttl": 600}'
+    assert "1 added" in replace(client, "app/", file).stdout
+    assert "renewed app/a" in replace(client, "app/", file).stderr
+    assert scanned == ["app/", "app/"]
 
 
 def test_a_token_that_may_not_take_the_lock_still_replaces_its_keys(start, tmp_path):
