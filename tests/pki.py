@@ -12,17 +12,21 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519
 
-from dkv.cli.authority import Authority, new_authority
+from dkv.cli.authority import Authority, Pair, new_authority
 from dkv.cli.certs import write_pair
 from dkv.runtime.certificates import Certificates
 
 
 class Pki:
-    """One authority in its directory."""
+    """One authority in its directory. With ``root``, it is an intermediate of that one."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, root: Foreign | None = None) -> None:
         directory.mkdir(exist_ok=True)
         pair = new_authority(datetime.now(UTC) - timedelta(days=30))
+        if root is not None:
+            intermediate = Foreign(directory.name, root)
+            certificate = intermediate.certificate.public_bytes(serialization.Encoding.PEM)
+            pair = Pair(certificate, intermediate.key_pem, intermediate.certificate.not_valid_after_utc)
         write_pair(directory, "ca", pair)
         self.directory, self.ca = directory, directory / "ca.pem"
         self._authority = Authority(pair.certificate, pair.key)

@@ -1,18 +1,24 @@
 """The manual's load balancers in front of real nodes: stops, health checks, TLS, and the client's address."""
 
+import json
+import re
+import shutil
 import signal
+import subprocess
 import time
 from contextlib import closing
 from http.client import HTTPConnection
+from urllib.error import HTTPError
 from urllib.parse import urlsplit
 from urllib.request import Request, urlopen
 
 import pytest
 
-from dkv.client import Client
-from tests.pki import Pki
+from dkv.api.admission.limits import Limits
+from dkv.client import Client, TooLarge
+from tests.pki import Foreign, Pki
 from tests.system import nginx
-from tests.system.haproxy import PROGRAM, haproxy
+from tests.system.haproxy import EXAMPLE, PROGRAM, haproxy
 from tests.system.processes import PATIENCE_S, cluster, eventually, leading
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(PROGRAM is None, reason="needs HAProxy (Debian: haproxy)")]
@@ -100,3 +106,44 @@ def test_a_load_balancer_does_not_hold_back_the_events_of_a_watch(start, tmp_pat
                 next(events)
                 delays_s.append(time.monotonic() - written_at)
     assert min(delays_s) < 0.1
+
+
+def test_nginx_limits_a_body_as_a_node_does(start, tmp_path):
+    with plain_nginx(tmp_path, [start("n1").ready["rest"]] * 3) as url:
+        limit = Limits().body_bytes_max
+        with urlopen(Request(f"{url}/v1/kv/k", b'"v"'.ljust(limit), method="PUT"), timeout=PATIENCE_S) as reply:
+            assert reply.status == 200
+        with closing(HTTPConnection(urlsplit(url).netloc, timeout=PATIENCE_S)) as connection:
+            connection.request("PUT", "/v1/kv/k", headers={"Content-Length": str(limit + 1)})  # No body follows.
+            assert json.load(connection.getresponse())["code"] == "TOO_LARGE"
+        with Client(url, PATIENCE_S) as client, pytest.raises(TooLarge):
+            client.set("k", "v" * limit)
+
+
+def secured_nginx(directory, nodes, pki):
+    if nginx.PROGRAM is None:
+        pytest.skip("needs nginx")
+    return nginx.nginx(directory, nodes, pki, "", has_secured_nodes=True)
+
+
+@pytest.mark.skipif(shutil.which("openssl") is None, reason="needs openssl")
+@pytest.mark.parametrize(("proxy", "example"), [(haproxy, "haproxy.cfg"), (secured_nginx, "nginx-tls.conf")])
+def test_with_the_examples_file_for_an_intermediate_ca_a_proxy_trusts_only_that_ca(start, tmp_path, proxy, example):
+    def status_through_proxy(pki):
+        copying = re.search("openssl .*", EXAMPLE.with_name(example).read_text())[0]
+        subprocess.run(copying.replace("/etc/dkv/", "").split(), cwd=pki.directory, check=True)
+        context = pki.trusting()
+        pki.ca = pki.directory / "proxy-ca.pem"
+        with proxy(tmp_path, addresses, pki) as url:
+            try:
+                reply = urlopen(f"{url}/livez", timeout=PATIENCE_S, context=context)
+            except HTTPError as error:
+                reply = error
+            with reply:
+                return reply.status
+
+    root = Foreign("company")
+    own = Pki(tmp_path / "own", root)
+    addresses = [start("n1", *own.flags("n1")).ready["rest"]] * 3
+    assert status_through_proxy(own) == 200
+    assert status_through_proxy(Pki(tmp_path / "other", root)) in (502, 503)
