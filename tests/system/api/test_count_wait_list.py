@@ -97,7 +97,7 @@ def test_the_incr_ls_count_and_wait_commands_work_on_a_real_cluster(addresses, m
     assert "OUT_OF_RANGE" in dkv("incr", "cli/a/n", "--min", 0, *patient, code=1).stderr
     dkv("set", "cli/a/n", "9", "--keep-ttl", *patient)
     assert answer("get", "cli/a/n", "--meta", *patient)["ttl"] > 0
-    assert "compares text" in dkv("txn", "--if", "cli/a/n > 10", "--then", "set cli/b 1", *patient).stderr
+    assert dkv("txn", "--if", "cli/a/n > '10'", "--then", "set cli/b 1", *patient).stderr == ""
     assert dkv("ls", "cli/", *patient).stdout == "cli/a/\ncli/b\n"
     assert dkv("count", "cli/", *patient).stdout == "2\n"
     assert answer("wait", "cli/b")["val"] == "1"

@@ -39,8 +39,8 @@ def test_the_example_commands_printed_at_cluster_start_work_before_and_after_a_l
     try:
         write = re.search(r"^  write +(.*)", told, re.MULTILINE)[1]
         assert typed(write).startswith("ok")
-        reach = write.removeprefix("dkv set greeting hello") + " --timeout 1m"  # Flags only if the ports were taken.
-        assert ("--nodes" in reach) == ("usual addresses" in told)
+        assert write == "dkv set greeting hello"
+        reach = "--timeout 1m"
         typed(f"dkv set offset -5 {reach}")
         typed(f"dkv txn --then 'set seat taken 1h30m' {reach}")
         killed = json.loads(typed("dkv-harness kill leader -o json"))
