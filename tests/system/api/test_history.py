@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from dkv import __version__
 from dkv.cli.listings import read_past
 from dkv.client import AsyncClient, BadRequest, Client, Compacted, Delete, Forbidden, Get, Incr, NoSpace, Set, TooLarge
 from dkv.kv.features import KEPT_HISTORY, USUAL
@@ -249,7 +250,7 @@ def test_a_cluster_can_be_rolled_back_until_its_first_rule_and_that_needs_all_me
     n2.end()
     n2 = start("n2", "--groups", groups)
     for node in (n1, n2):
-        eventually(lambda node=node: set(node.ask("GET", "/status").json["versions"].values()), {"0.19.0"})
+        eventually(lambda node=node: set(node.ask("GET", "/status").json["versions"].values()), {__version__})
         eventually(lambda node=node: set(node.gossip().values()), {"alive"})
     assert "cannot be rolled back to dkv 0.18" in dkv("history", "on", "c/", "--keep", "1d", *at).stdout
     assert "rolled back" not in dkv("history", "on", "d/", "--keep", "1d", *at).stdout
