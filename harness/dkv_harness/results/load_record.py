@@ -20,12 +20,20 @@ class Ending(StrEnum):
     EVENTS = "list of events"
     SEARCH = "search for the limit"
     RATE_RAMP = "ramp of the rate"
+    REQUESTS = "number of requests"
     SHAPE = "load shape"
     LOCUSTFILE = "locustfile"
     STOPPED = "stopped"
     """A signal, the Stop button, or the loss of the last worker."""
     ERROR = "error"
     """The load could not be generated, or the list of events was aborted. The verdict gives the reason."""
+
+
+class LoadGenerator(StrEnum):
+    """What sent a test's requests."""
+
+    USERS = "Locust's users"
+    LIGHT = "light"
 
 
 class Asked(msgspec.Struct, frozen=True, kw_only=True):
@@ -51,6 +59,7 @@ class Asked(msgspec.Struct, frozen=True, kw_only=True):
     """The classes derived from ``KvUser`` that have a ``wait_time`` of their own."""
     has_events: bool = False
     finds_limit: bool = False
+    requests: int | None = None
     flags: tuple[str, ...] = ()
     """The names of dkv's flags that were given, and ``-u`` if it was given beside a load shape that ignores it."""
 
@@ -95,6 +104,9 @@ class Observed(msgspec.Struct, frozen=True, kw_only=True):
     """
     paced_classes: tuple[str, ...] = ()
     """The classes whose requests waited for dkv's schedule."""
+    generator: LoadGenerator = LoadGenerator.USERS
+    why_not_light: str = ""
+    """Why a paced test has not used the light generator."""
     takes_workload: bool = True
     """Whether a class lets ``--dkv-workload`` and ``--dkv-read-share`` replace its tasks."""
     system: str = "dkv"

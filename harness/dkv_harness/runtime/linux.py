@@ -9,6 +9,7 @@ from __future__ import annotations
 import functools
 import os
 import resource
+import select
 import signal
 import socket
 import sys
@@ -16,7 +17,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from dkv.runtime.linux import boot_time, call_libc, create_timer, libc_function, read_text, set_timer
 
@@ -82,7 +83,19 @@ def source_port_settings() -> tuple[str, str]:
     return read_text(settings / "ip_local_port_range"), read_text(settings / "ip_local_reserved_ports")
 
 
+def open_poller() -> Any:
+    """Return an epoll object, also under gevent, which removes that class from ``select``."""
+    monkey = sys.modules.get("gevent.monkey")
+    return monkey.get_original("select", "epoll")() if monkey else select.epoll()
+
+
 # ---- Timers
+
+
+@functools.cache
+def has_timers() -> bool:
+    """Whether the system has timerfd(2)."""
+    return libc_function("timerfd_create") is not None
 
 
 def open_timer(period_ns: int) -> int:

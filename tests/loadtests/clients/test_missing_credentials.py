@@ -3,8 +3,8 @@
 from types import SimpleNamespace
 
 import pytest
+from dkv_harness.generators.responses import Response
 from dkv_harness.load.clients.missing_credentials import is_cause
-from dkv_harness.load.clients.replies import Response
 
 
 @pytest.mark.parametrize(

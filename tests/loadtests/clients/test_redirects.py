@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import gevent
 import pytest
+from dkv_harness.generators.responses import Response
 from dkv_harness.load.clients import redirects
-from dkv_harness.load.clients.replies import Response
 from dkv_harness.load.clients.targets import OPEN
 
 from dkv.errors import LeaderHint

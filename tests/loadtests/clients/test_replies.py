@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from dkv_harness.load.clients.replies import Response, document, failure, found_nothing, usual_reply
+from dkv_harness.generators.responses import Response, usual_reply
+from dkv_harness.load.clients.replies import document, failure, found_nothing
 from hypothesis import example, given
 from hypothesis import strategies as st
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import pytest
+from dkv_harness.generators.schedule import RATE_PER_S_MAX
 from dkv_harness.load.counters.requirement import parse_requirement
 from dkv_harness.load.counters.window import Window
 from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.pacing import limit
 from dkv_harness.load.pacing.limit import Step
-from dkv_harness.load.pacing.schedule import RATE_PER_S_MAX
 from dkv_harness.load.verdict import screen
 from dkv_harness.results.causes import Diagnosis, Limiter
 

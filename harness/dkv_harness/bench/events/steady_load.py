@@ -22,10 +22,10 @@ import msgspec
 import uvloop
 
 from dkv.client import AsyncClient, Client, DkvError
+from dkv_harness.bench.events.periodic_timer import PeriodicTimer
 from dkv_harness.bench.events.policy import CommonPolicy
 from dkv_harness.bench.generator_process import NAME, SLACK_S
 from dkv_harness.bench.matrix import KEYS
-from dkv_harness.bench.openloop import PeriodicTimer
 from dkv_harness.bench.traffic import key
 from dkv_harness.cluster.processes.child_process import ChildProcess, Parent
 from dkv_harness.generators import dialects

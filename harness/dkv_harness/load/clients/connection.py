@@ -19,13 +19,25 @@ from gevent.monkey import get_original
 from dkv.client.transport import trust
 from dkv.client.transport.dialling import dial
 from dkv.client.transport.http1 import ReplyReader, Target
+from dkv_harness.generators.responses import READ_BYTES, Response, usual_reply
 from dkv_harness.load.clients import open_files
-from dkv_harness.load.clients.replies import Response, usual_reply
 
-READ_BYTES = 64 * 1024
 _CLOSED = (ConnectionError, ssl.SSLEOFError, ssl.SSLZeroReturnError)
 _READABLE = 1
 _poll = get_original("select", "poll")
+
+
+class RequestEncoder:
+    """Encodes the requests for one node, which all have the same ``headers``."""
+
+    def __init__(self, node: str, headers: Mapping[str, str], *, is_tls: bool) -> None:
+        target = Target(node, is_tls)
+        lines = "".join(f"{name}: {value}\r\n" for name, value in {"Host": target.header, **headers}.items())
+        self._prefix = target.prefix
+        self._rest = f" HTTP/1.1\r\n{lines}Content-Length: ".encode("latin-1")
+
+    def encode(self, method: str, path: str, body: bytes) -> bytes:
+        return b"%b%b%d\r\n\r\n%b" % (f"{method} {self._prefix}{path}".encode(), self._rest, len(body), body)
 
 
 class Connection:
@@ -35,10 +47,7 @@ class Connection:
         self._node = node
         self._tls = tls
         self._timeout_s = timeout_s
-        target = Target(node, tls is not None)
-        lines = "".join(f"{name}: {value}\r\n" for name, value in {"Host": target.header, **headers}.items())
-        self._prefix = target.prefix
-        self._rest = f" HTTP/1.1\r\n{lines}Content-Length: ".encode("latin-1")
+        self._encoder = RequestEncoder(node, headers, is_tls=tls is not None)
         self._socket: socket.socket | None = None
         self._readable: Any = None
         self._timer: Any = None
@@ -54,7 +63,7 @@ class Connection:
         ``may_repeat`` is true, such a request is retried once on a new connection (RFC 9112 §9.3.1). Pass it only for
         reads.
         """
-        request = b"%b%b%d\r\n\r\n%b" % (f"{method} {self._prefix}{path}".encode(), self._rest, len(body), body)
+        request = self._encoder.encode(method, path, body)
         try:
             if self._socket is not None and _is_readable(self._socket):
                 self.close()
@@ -69,7 +78,7 @@ class Connection:
         except (OSError, UnicodeError) as error:
             trust.clear_errors(is_tls=self._tls is not None)
             self.close()
-            return Response(0, b"", {}, error=error)
+            return Response.failed(error)
         except BaseException:
             # The user is being stopped. The late reply must not be taken for the answer to a request in ``on_stop``.
             self.close()
@@ -89,20 +98,20 @@ class Connection:
         return b""
 
     def close(self) -> None:
-        if self._socket is not None:
+        if stream := self.detach():
+            stream.close()
+
+    def detach(self) -> socket.socket | None:
+        """Give the socket to the caller, or None if the connection is not open."""
+        stream = self._socket
+        if stream is not None:
             self._stop_timer()
             self._readable.close()
-            self._socket.close()
             self._socket = None
+        return stream
 
     def _open(self) -> socket.socket:
-        try:
-            open_files.check_room()
-            self._socket = _dial(self._node, self._timeout_s, self._tls)
-        except TimeoutError:
-            raise
-        except (OSError, UnicodeError) as error:
-            raise ConnectionRefusedError(f"nothing was sent: {error}") from error
+        self._socket = connect(self._node, self._timeout_s, self._tls)
         self._readable = self._hub.loop.io(self._socket.fileno(), _READABLE)
         return self._socket
 
@@ -161,6 +170,18 @@ class Connection:
         if not reader.keeps_alive:
             self.close()
         return Response.of(reply.status, reply.body, reply.headers)
+
+
+def connect(node: str, timeout_s: float, tls: ssl.SSLContext | None) -> socket.socket:
+    """Open a connection. Raises TimeoutError, and ConnectionRefusedError for any other error."""
+    try:
+        open_files.check_room()
+        return _dial(node, timeout_s, tls)
+    except TimeoutError:
+        raise
+    except (OSError, UnicodeError) as error:
+        trust.clear_errors(is_tls=tls is not None)
+        raise ConnectionRefusedError(f"nothing was sent: {error}") from error
 
 
 def _dial(node: str, timeout_s: float, tls: ssl.SSLContext | None) -> socket.socket:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from dkv_harness.cluster.configuration.rundir import RunDir
-from dkv_harness.load.clients.replies import Response
+from dkv_harness.generators.responses import Response
 from dkv_harness.load.clients.targets import Access
 
 COUNT = "missing credentials"

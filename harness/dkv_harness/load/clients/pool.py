@@ -9,8 +9,8 @@ import ssl
 from collections import Counter, defaultdict
 from collections.abc import Mapping
 
+from dkv_harness.generators.responses import Response
 from dkv_harness.load.clients.connection import Connection
-from dkv_harness.load.clients.replies import Response
 
 OPENING_PATH = "/v1/kv/load?level=none"
 """The path of the first request on a connection that is opened before the load begins.

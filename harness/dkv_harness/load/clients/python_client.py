@@ -67,7 +67,8 @@ class PythonClient:
         expects_failover: bool = False,
     ) -> None:
         def on_event(event: Event) -> None:
-            if event.node and event.type is EventType.OK and event.key != OPENING_KEY:
+            is_answer = event.type is EventType.OK or event.error == CasMismatch.code
+            if event.node and is_answer and event.key != OPENING_KEY:
                 on_answer(event.node)
                 _ANSWER.get(Answer()).node = event.node
 

@@ -6,19 +6,14 @@ because messages name keys and nodes, and would split one kind of failure into a
 
 from __future__ import annotations
 
-import json
-import re
 from base64 import b64decode
-from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
 import msgspec
 
-from dkv import slots
-from dkv.client.transport.http1 import ReplyReader
 from dkv.errors import DkvError
-from dkv.protocol import invitations
+from dkv_harness.generators.responses import Response
 from dkv_harness.load.clients import open_files
 from dkv_harness.results import fleet_rows
 from dkv_harness.runtime.masking import masked_message
@@ -39,68 +34,6 @@ MESSAGE_CHARACTERS_MAX = 200
 REFUSED = ("ConnectionRefusedError", "refused", "unreachable")
 LATE = ("timed out", "timeout")
 
-_USUAL = re.compile(rb"HTTP/1\.1 ([2-5]\d\d) [^\r]*\r\nContent-Type: [^\r]*\r\nContent-Length: (\d{1,9})\r\n")
-_INVITATION = f"\r\n{invitations.HEADER}: ".encode()
-_SHARDS = f"\r\n{slots.HEADER}: ".encode()
-
-
-class Response:
-    """A reply, with the attributes that Locust's ``request`` listeners expect. ``status_code`` is 0 if none came."""
-
-    __slots__ = ("_headers", "content", "error", "shards", "status_code")
-
-    def __init__(
-        self,
-        status_code: int,
-        content: bytes,
-        headers: Mapping[str, str] | bytes,
-        shards: str = "",
-        error: BaseException | None = None,
-    ) -> None:
-        """Store an HTTP reply.
-
-        ``headers`` is a mapping with lower-case names. It may instead be the raw bytes of the reply, from which the
-        headers are parsed when they are first needed.
-        """
-        self.status_code = status_code
-        self.content = content
-        self._headers = headers
-        self.shards = shards
-        self.error = error
-
-    @classmethod
-    def of(cls, status_code: int, content: bytes, headers: Mapping[str, str]) -> Response:
-        """Build a response from a parsed reply."""
-        return cls(status_code, content, headers, headers.get(slots.HEADER.lower(), ""))
-
-    @property
-    def headers(self) -> Mapping[str, str]:
-        if not isinstance(self._headers, bytes):
-            return _Headers(self._headers)
-        reply = ReplyReader().feed(self._headers)
-        return _Headers(reply.headers if reply else {})
-
-    @property
-    def invites(self) -> bool:
-        """Whether the reply has the header that invites clients to send linearizable reads straight to the leader.
-
-        A leader sends this header when it is idle. See ``dkv.protocol.invitations``.
-        """
-        if isinstance(self._headers, bytes):
-            return self._headers.find(_INVITATION, 0, len(self._headers) - len(self.content)) >= 0
-        return invitations.HEADER.lower() in self._headers
-
-    @property
-    def ok(self) -> bool:
-        return 0 < self.status_code < 400
-
-    @property
-    def text(self) -> str:
-        return self.content.decode(errors="replace")
-
-    def json(self) -> Any:
-        return json.loads(self.content)
-
 
 @dataclass(slots=True)
 class Answer:
@@ -112,37 +45,6 @@ class Answer:
     """What dkv's Python client returns for this operation."""
     rejection: str = ""
     """The error's message, if the request itself was at fault."""
-
-
-class _Headers(dict[str, str]):
-    """A dict of headers with case-insensitive lookup."""
-
-    def __getitem__(self, name: str) -> str:
-        return super().__getitem__(name.lower())
-
-    def __contains__(self, name: object) -> bool:
-        return super().__contains__(str(name).lower())
-
-    def get(self, name: str, default: Any = None) -> Any:
-        return super().get(name.lower(), default)
-
-
-def usual_reply(data: bytes) -> Response | None:
-    """A fast path for parsing a reply. Return None unless ``data`` is exactly one keep-alive reply in dkv's usual
-    format.
-
-    On None, the caller falls back to the full HTTP parser. That parser is slower: its callback for each header would
-    take a fifth of a request's CPU time.
-    """
-    begun = _USUAL.match(data)
-    end = data.find(b"\r\n\r\n")
-    if begun is None or end < 0 or len(data) != end + 4 + int(begun[2]):
-        return None
-    head = data[: end + 2]
-    if b"close" in head:
-        return None
-    shards = head.partition(_SHARDS)[2].partition(b"\r")[0].decode("latin-1") if _SHARDS in head else ""
-    return Response(int(begun[1]), data[end + 4 :], data, shards)
 
 
 def failure(status: int, body: bytes | None, error: BaseException | None, *, mutates: bool) -> str | None:
@@ -203,8 +105,14 @@ def value_in(response: Response, operation: str) -> Any:
     fields = document(response.content) if response.status_code == 200 else {}
     value = fields.get("revision" if operation == "set" else "val")
     if value is not None and fields.get("encoding") == "base64":
-        return b64decode(value)
+        data = b64decode(value)
+        return data.decode() if fields.get("type") == "text" else data
     return int(value) if value is not None and operation == "incr" else value
+
+
+def needs_base64(response: Response) -> bool:
+    """Whether a get was refused because its value is bytes."""
+    return response.status_code == 400 and "encoding" in document(response.content)
 
 
 def found_nothing(response: Response) -> bool:

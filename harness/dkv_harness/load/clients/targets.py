@@ -57,6 +57,10 @@ class Access:
     def headers(self) -> dict[str, str]:
         return credentials(self.token)
 
+    @property
+    def json_headers(self) -> dict[str, str]:
+        return {"Content-Type": "application/json", **self.headers}
+
     def context(self) -> ssl.SSLContext | None:
         return self.tls
 

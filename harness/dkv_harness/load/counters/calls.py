@@ -7,17 +7,21 @@ request.
 
 from __future__ import annotations
 
+import math
 import sys
 import time
 from collections.abc import Callable
 
 import locust
-from gevent import GreenletExit, getcurrent
+from gevent import GreenletExit, getcurrent, sleep
+from locust.exception import StopUser
 
+from dkv_harness.load.counters.allowance import Allowance
 from dkv_harness.load.counters.ledger import Ledger, Wait
 from dkv_harness.runtime.shared_clock import CLOCK
 
 Name = str | Callable[[], str]
+ALLOWANCE_POLL_S = 0.01
 ON_START_S_MAX = 2.0
 """A user that has been in ``on_start`` for less has probably only just been started."""
 
@@ -45,14 +49,31 @@ class Calls:
         """
         self.ledger = Ledger(0)
         """The ``Ledger`` that counts the requests of the current test."""
+        self.allowance = Allowance()
+        """How many requests this process may make in the current test."""
+        self.has_stop_timeout = False
         self.user_ended_s = 0.0
         """When a user last ended, by ``shared_clock``."""
 
     def reported(self, method: str, name: str) -> None:
         """Note that the current greenlet has reported a request to Locust."""
+        self.allowance.ended += 1
         self.open.pop(greenlet := getcurrent(), None)
         if greenlet in self.silent:
             self.silent[greenlet] = time.perf_counter(), method, name
+
+    def wait_for_allowance(self) -> None:
+        """Wait until the current greenlet may begin a request. Once the test is over, a waiting user sends no more.
+
+        Locust kills such a user. With a stop timeout it would wait for it, so the user stops by itself.
+        """
+        allowance = self.allowance
+        if allowance.limit == math.inf or self.ledger.closed_s < math.inf or getcurrent() in self.open:
+            return
+        while allowance.ended + len(self.open) >= allowance.limit or self.ledger.is_stopping:
+            if self.ledger.is_stopping and self.has_stop_timeout:
+                raise StopUser
+            sleep(ALLOWANCE_POLL_S)
 
     def user_ended(self, greenlet: object) -> None:
         self.silent.pop(greenlet, None)

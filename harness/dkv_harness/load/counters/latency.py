@@ -7,7 +7,7 @@ digits. Every request is counted, as in Locust's table, but the figures are abou
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Collection
+from collections.abc import Collection, Mapping, MutableMapping
 from enum import StrEnum
 from typing import Any
 
@@ -38,6 +38,12 @@ def rounded(micros: int, bits: int = BITS) -> int:
     """
     shift = micros.bit_length() - bits
     return micros if shift <= 0 else (micros >> shift << shift) + (1 << shift - 1)
+
+
+def coarser(micros: Mapping[int, int], bits: int, into: MutableMapping[int, int]) -> None:
+    """Round the latencies of a histogram, and add its counts to ``into``, whose missing counts must read as 0."""
+    for latency, count in micros.items():
+        into[rounded(latency, bits)] += count
 
 
 def spellings(name: str, method: str) -> tuple[str, ...]:
@@ -84,6 +90,10 @@ class Latencies:
     def succeeded(self, name: str, seconds: float | None, method: str = "", part: Part = Part.ANSWERED) -> None:
         """Count a successful request and its latency."""
         self._parts[part][name, method][UNTIMED if seconds is None else rounded(round(seconds * 1e6))] += 1
+
+    def add_successes(self, route: Route, micros: Mapping[int, int], part: Part) -> None:
+        """Count successful requests by their latencies, which are ``rounded`` already."""
+        self._parts[part][route].update(micros)
 
     def failed(self, name: str, code: str, method: str = "", seconds: float = 0, *, is_outside: bool = False) -> None:
         """Count a failed request by its code, and the time until it failed."""

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from copy import copy, deepcopy
 from typing import Any, NamedTuple
 
-from dkv_harness.load.clients.replies import NO_FILES, is_write
+from dkv_harness.load.clients.replies import NO_FILES, is_write, message_of
 from dkv_harness.load.counters.folding import Folded, settled_until_s
 from dkv_harness.load.counters.guarantees import Breach, is_breach
 from dkv_harness.load.counters.latency import Part, spellings
@@ -21,7 +21,7 @@ from dkv_harness.load.counters.timeline import Timeline, Usage
 from dkv_harness.load.counters.window import MESSAGES_MAX, PAUSE_S_MIN, Window
 from dkv_harness.results.event_result import EventWindow
 from dkv_harness.results.fleet_rows import NO_WAIT
-from dkv_harness.results.request_log import Alike, Request, RequestLog
+from dkv_harness.results.request_log import Alike, Request, RequestLog, Route
 from dkv_harness.runtime.masking import masked
 
 NAMES_MAX = 100
@@ -72,6 +72,8 @@ class Users(NamedTuple):
     """How many users have been in their ``on_start`` for long."""
     delays: Sequence[Wait] = ()
     """What a fleet still expects in its NO_WAIT rows, such as an expiry. These count only in their own rows."""
+    why_not_light: str = ""
+    """Why this process has not used the light generator in a paced test."""
 
 
 class Row(NamedTuple):
@@ -167,7 +169,7 @@ class Ledger:
         else:
             window.latencies.succeeded(name, took_s, method, part)
             if node and took_s is not None and part is not Part.ANSWERED_OUTSIDE:
-                window.by_node.answered(node, name, took_s)
+                window.by_node.answered(node, (name, method), took_s)
             if not self.is_stopping:  # What ``on_stop`` sends does not show that a route has recovered.
                 window.last_s[name, writes, False] = now_s
                 window.answered[name, writes] += 1
@@ -179,6 +181,29 @@ class Ledger:
             self.timeline.request(now_s, (took_s or 0) * 1e3, failed=bool(code))
         if self.keeps_requests:
             self.log.note(due_s, (took_s or 0) if is_wait else 0, writes, code, held_s, (name, method))
+
+    def note_successes(self, ended_s: float, micros: Counter[int], route: Route, node: str) -> None:
+        """Count a node's answers as ``note`` would, but do not log them. ``micros`` has their ``rounded`` latencies.
+
+        All must have ended in the same second, the last at ``ended_s``, and before the measured interval did.
+        """
+        window = self.window
+        name, writes, _ = self.row(route[1], route[0])
+        part = Part.ANSWERED_OUTSIDE if self.is_preparing else Part.ANSWERED
+        window.latencies.add_successes(route, micros, part)
+        if part is Part.ANSWERED:
+            window.by_node.add_successes(node, route, micros)
+        window.last_s[name, writes, False] = max(ended_s, window.last_s.get((name, writes, False), 0))
+        window.answered[name, writes] += micros.total()
+        self.timeline.shares.answered(node, ended_s, micros.total())
+        if self.keeps_seconds:
+            self.timeline.by_name.succeeded(ended_s, route, max(micros) / 1e3)
+            self.timeline.add_successes(ended_s, micros)
+
+    def note_rejection(self, route: Route, code: str, message: str) -> None:
+        """Keep a node's first message for each row and code. Locust gets only the code, by which it groups failures."""
+        if message:
+            self.note_message(route[1], route[0], code, lambda: message_of(message, code))
 
     def note_message(self, method: str, name: str, code: str, message: Callable[[], str]) -> None:
         """Store a failure's message, unless one is already stored for the same request name and code.

@@ -21,8 +21,8 @@ class Shares:
     def __init__(self) -> None:
         self._nodes: defaultdict[str, BySecond] = defaultdict(BySecond)
 
-    def answered(self, node: str, now_s: float) -> None:
-        self._nodes[node].add(int(now_s), 1)
+    def answered(self, node: str, now_s: float, count: int = 1) -> None:
+        self._nodes[node].add(int(now_s), count)
 
     def take(self) -> list[tuple[int, str, int]]:
         """Remove the counts, and return them as plain values for the master's ``add``."""

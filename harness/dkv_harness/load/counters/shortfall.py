@@ -6,7 +6,7 @@ The same rule is applied before the test's events begin and at the test's end.
 from __future__ import annotations
 
 from dkv_harness.load.counters.bottleneck import Cores
-from dkv_harness.load.counters.window import Window
+from dkv_harness.load.counters.window import LIGHT, Window
 
 MISSING_SHARE_MAX = 0.01
 MISSING_S_MAX = 1.0
@@ -63,5 +63,6 @@ def cause(window: Window) -> str:
     if cores.is_machine_full or cores.is_generator_busy:
         return f", because of {cores.cause()}"
     if window.counts["queued"]:
-        return ", because all users were waiting and no more could be added"
+        senders = "connections" if window.counts[LIGHT] else "users"
+        return f", because all {senders} were waiting and no more could be added"
     return ""

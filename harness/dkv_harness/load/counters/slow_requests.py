@@ -131,7 +131,7 @@ def describe(focus: Focus, window: Window, level: str, names: Mapping[str, str])
     waiting = Counter[Limiter]()
     for (name, _), count in slow_by_route.items():
         waiting.update(dict.fromkeys(waits_of(name, level), count))
-    by_node = window.by_node.times({name for name, _ in focus.routes}, names)
+    by_node = window.by_node.times(focus.routes, names)
     slow_by_node = Counter({node: _count_from(times, focus.from_us) for node, times in by_node.items()})
     many = max(1, ANSWERING_SHARE_MIN * slow)
     return SlowRequests(

@@ -17,7 +17,7 @@ import msgspec
 
 from dkv_harness.load.counters.by_name import LongestByName
 from dkv_harness.load.counters.by_second import BySecond
-from dkv_harness.load.counters.latency import rounded
+from dkv_harness.load.counters.latency import coarser, rounded
 from dkv_harness.load.counters.resources import Resources
 from dkv_harness.load.counters.shares import Shares
 from dkv_harness.results.percentiles import percentile
@@ -202,12 +202,21 @@ class Timeline:
     def request(self, now_s: float, took_ms: float, *, failed: bool) -> None:
         """Count a request that ended at ``now_s``."""
         if int(now_s) != self._at_s:
-            self._pack()
-            self._at_s = int(now_s)
+            self._move_to(now_s)
         if failed:
             self._failed[self._at_s] += 1
         else:
             self._micros[rounded(int(took_ms * 1_000), BITS)] += 1
+
+    def add_successes(self, now_s: float, micros: Mapping[int, int]) -> None:
+        """Count successes that ended in the second of ``now_s``, by their latencies in µs."""
+        if int(now_s) != self._at_s:
+            self._move_to(now_s)
+        coarser(micros, BITS, self._micros)
+
+    def _move_to(self, now_s: float) -> None:
+        self._pack()
+        self._at_s = int(now_s)
 
     def _pack(self) -> None:
         for micros, count in self._micros.items():

@@ -25,6 +25,8 @@ STREAMS = "streams"
 
 They are counted here because Locust never reports a stream that lasts for the whole test.
 """
+LIGHT = "sent by the light generator"
+"""The key in ``Window.counts`` for the number of requests that did not come from Locust's users."""
 PAUSE_S_MIN = 1.0
 """A pause in a streamed response is always recorded if it lasts at least this long.
 
@@ -91,8 +93,8 @@ class Window:
         self.counts: Counter[str] = Counter()
         """Further counters, by name.
 
-        The keys are BY_LOCUST and STREAMS. A test at a fixed rate also has ``queued`` and ``unsent`` for its requests,
-        and ``added`` for the users that were added to keep the rate.
+        The keys are BY_LOCUST, STREAMS and LIGHT. A test at a fixed rate also has ``queued`` and ``unsent`` for its
+        requests, and ``added`` for the users that were added to keep the rate.
         """
         self.empty: Counter[str] = Counter()
         """The number of successful reads that found nothing, by kind: ``get`` or ``scan``."""
@@ -193,10 +195,11 @@ class Window:
             yield f"{count:,} of {reads:,} {kind}s ({count / reads:.1%}) found no value, and count as successes"
 
     def generator_line(self) -> str:
-        """Return a line on the generator's CPU use and punctuality."""
-        parts = [f"{self.generator_share:.0%} of a core"]
+        """Return a line that names the generator, with its CPU use and punctuality."""
+        parts = [f"{'light' if self.counts[LIGHT] else "Locust's users"}, {self.generator_share:.0%} of a core"]
         if self.late_micros:
-            requests = "requests that had a free user" if self.counts["queued"] else "requests"
+            free = "connection" if self.counts[LIGHT] else "user"
+            requests = f"requests that had a free {free}" if self.counts["queued"] else "requests"
             parts.append(f"99% of the {requests} were sent within {wording.number(self.late_p99_ms)} ms of schedule")
         if added := self.counts["added"]:
             parts.append(f"{counted(added, 'user')} added to keep the rate")
@@ -215,7 +218,8 @@ class Window:
             yield Caveat(text, latency, is_generator_delay=True)
         unsent = self.counts["unsent"]
         if queued := self.counts["queued"]:
-            text = f"no more users could be added: {queued:,} requests waited for one, which inflates their latencies."
+            lack = "connections could be used" if self.counts[LIGHT] else "users could be added"
+            text = f"no more {lack}: {queued:,} requests waited for one, which inflates their latencies."
             yield Caveat(f"{text} {unsent:,} were never sent.", both) if unsent else Caveat(text, latency)
         elif unsent > self.latencies.successes() / 100:
             text = f"the load generator was behind: {unsent:,} requests were never sent."

@@ -15,6 +15,7 @@ from gevent import sleep
 from gevent.pool import Group
 
 from dkv_harness.experiment.event_driver import WARM_S, planned_windows
+from dkv_harness.generators.schedule import RATE_PER_S_MIN
 from dkv_harness.load.cluster.event_process import Order
 from dkv_harness.load.counters import shortfall
 from dkv_harness.load.counters.window import Window
@@ -25,7 +26,6 @@ from dkv_harness.load.options.edits import Edits
 from dkv_harness.load.pacing import limit
 from dkv_harness.load.pacing.limit import Step
 from dkv_harness.load.pacing.rates import READY_S, SHARE_S, Rates
-from dkv_harness.load.pacing.schedule import RATE_PER_S_MIN
 from dkv_harness.load.pacing.search import Search
 from dkv_harness.load.pacing.warm_up import Paced, WarmUp
 from dkv_harness.load.verdict import failures
@@ -119,7 +119,8 @@ class Course:
         self.is_over = True
 
     def _prepare_users(self, rate_per_s: float) -> None:
-        self._latency_s = self._warm_up.probe_latency_s(rate_per_s)
+        # The probe counts towards --dkv-requests, and so may take a tenth of them at most.
+        self._latency_s = self._warm_up.probe_latency_s(min(rate_per_s, self._run.plan.requests or math.inf))
         self._warm_up.start_users(rate_per_s, self._latency_s)
 
     @property

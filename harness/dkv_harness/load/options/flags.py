@@ -12,9 +12,9 @@ from dkv.notation import TIMES, quoted, seconds_in
 from dkv.runtime.memory import parse_size
 from dkv_harness.experiment.event_driver import WINDOW_S
 from dkv_harness.experiment.event_list import EVENTS_MAX, Event, check_repeatable, parse_events, parts_of, repeated
+from dkv_harness.generators.schedule import RATE_PER_S_MAX, RATE_PER_S_MIN
 from dkv_harness.load.counters.requirement import RATE, Term, parse_requirement
 from dkv_harness.load.pacing import limit
-from dkv_harness.load.pacing.schedule import RATE_PER_S_MAX, RATE_PER_S_MIN
 from dkv_harness.load.pacing.stages import Stage, mean_level, parse_stages
 from dkv_harness.workloads import ycsb
 
@@ -24,6 +24,7 @@ KEYS = 10_000
 NO_WORKLOAD = "none"
 CLIENTS = AUTO, RAW, SYNC, ASYNC = "auto", "raw", "Client", "AsyncClient"
 SPREAD = "spread"
+USERS = "users"
 EVENTS_RATE_PER_S = 500
 """The default request rate of a test with events.
 
@@ -58,6 +59,7 @@ LIMITS: dict[str, tuple[float, float]] = {
     "dkv_step_time": (0.1, 86_400),
     "dkv_event_time": (0.5, 3_600),
     "dkv_repeat": (1, EVENTS_MAX),
+    "dkv_requests": (1, 10**12),
 }
 """Each flag's minimum and maximum. Higher values would exhaust the memory (keys) or mean waits of over a day."""
 _MULTIPLES = {"k": 1_000, "M": 1_000_000}
@@ -175,6 +177,9 @@ def add_flags(parser: Any) -> None:
     add("--dkv-out", "keep the run and its plots in this directory", default="", metavar="DIR")
     ramp = "in place of -u and -r: 30s:100,2m:100,10s:0 rises to 100 users in 30 s, holds them, and falls to none"
     add("--dkv-ramp", ramp, on_page=False, default="", metavar="TIME:USERS,…")
+    add("--dkv-requests", "end the test after this many requests", on_page=False, type=int, metavar="N")
+    generator = "users sends every request from a Locust user (auto: a plain test uses the light generator)"
+    add("--dkv-generator", generator, on_page=False, default=AUTO, choices=(AUTO, USERS))
     add("--dkv-event-time", "seconds to measure after each event", type=_seconds, default=WINDOW_S)
     add(
         "--dkv-repeat",
@@ -263,6 +268,8 @@ class Plan:
     """The changes per second of a fleet's writer, or None. ``--dkv-rate`` sets it if no ``KvUser`` runs in the test."""
     repeat: int = 1
     """How many times the list ``events`` runs."""
+    requests: int | None = None
+    """The number of requests after which the test ends."""
 
     @property
     def schedule(self) -> tuple[Event, ...]:
@@ -304,6 +311,10 @@ def plan_of(
     terms = parse_requirement(required) if required else ()
     events = _events(options.dkv_events if listed is None else listed, options, terms)
     _check_repeat(events, options.dkv_repeat)
+    if options.dkv_requests and (events or options.dkv_find_limit):
+        raise ValueError(
+            "--dkv-requests: a test with --dkv-events or --dkv-find-limit ends by itself: leave out one of the two"
+        )
     changes_per_s = None
     if has_fleet and not can_pace:
         if stages:
@@ -346,6 +357,7 @@ def plan_of(
         has_fleet=has_fleet,
         changes_per_s=changes_per_s,
         repeat=options.dkv_repeat,
+        requests=options.dkv_requests,
     )
 
 

@@ -14,6 +14,7 @@ import shlex
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from dkv_harness.generators.schedule import RATE_PER_S_MAX
 from dkv_harness.load.clients import open_files
 from dkv_harness.load.clients.replies import NO_FILES, UNANSWERED
 from dkv_harness.load.counters import bottleneck
@@ -28,7 +29,6 @@ from dkv_harness.load.counters.requirement import (
     parse_requirement,
 )
 from dkv_harness.load.counters.window import Window
-from dkv_harness.load.pacing.schedule import RATE_PER_S_MAX
 from dkv_harness.results import wording
 from dkv_harness.results.causes import Diagnosis, Limiter
 from dkv_harness.results.measurements import LIMIT_GAP

@@ -23,11 +23,11 @@ from locust.env import Environment
 from locust.exception import StopUser
 from locust.runners import STATE_RUNNING
 
+from dkv_harness.generators.schedule import Schedule
 from dkv_harness.load.counters.window import Window
 from dkv_harness.load.pacing.choices import is_addable
 from dkv_harness.load.pacing.growth import DiallingGrowth, Growth
 from dkv_harness.load.pacing.mix import Mix
-from dkv_harness.load.pacing.schedule import Schedule
 from dkv_harness.load.patches.parts import wrap
 from dkv_harness.load.patches.raised import RAISED, USER
 from dkv_harness.load.patches.runners import runner_of

@@ -31,12 +31,14 @@ def _request(
     session: Any,
     /,
     method: str,
-    url: str,
+    url: str | bytes,
     name: str | None = None,
     *more: Any,
     **options: Any,
 ) -> Any:
     called = name or getattr(session, "request_name", None) or partial(_name, session, url, options.get("params"))
+    if session.user is not None:
+        CALLS.wait_for_allowance()
     CALLS.open.setdefault(getcurrent(), (perf_counter(), method, called))
     try:
         response = inner(session, method, url, name, *more, **options)
@@ -50,11 +52,12 @@ def _request(
     return response
 
 
-def _name(session: Any, url: str, params: Any) -> str:
+def _name(session: Any, given: object, params: Any) -> str:
     """Return the name under which Locust will count a request to ``url`` that has no explicit name."""
     import requests  # A dependency of Locust. It must not be imported before Locust has patched the standard library.
 
-    with suppress(ValueError):
+    url = given.decode(errors="replace") if isinstance(given, bytes) else str(given)
+    with suppress(Exception):  # It is asked while a user is being killed, and an error would keep that user alive.
         if isinstance(session, HttpSession):
             whole = url if url.lower().startswith(("http://", "https://")) else f"{session.base_url}{url}"
             return str(requests.Request("GET", whole, params=params).prepare().path_url)

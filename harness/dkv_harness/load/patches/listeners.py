@@ -55,6 +55,12 @@ def around(hook: Any, before: Listener, after: Listener) -> None:
     wrap(hook, "fire", fire)
 
 
+def has_others_of_requests(hook: Any) -> bool:
+    """Whether anything but dkv and Locust's statistics listens to the ``request`` event. Locust's telemetry counts."""
+    others = [each for each in hook._handlers if package_of(each) != "dkv_harness"]
+    return any(getattr(each, "__module__", "") != "locust.runners" for each in others)
+
+
 def has_others(*hooks: Any) -> bool:
     """Whether a locustfile or its libraries listen to one of these events."""
     return any(package_of(each) not in ("locust", "dkv_harness") for hook in hooks for each in hook._handlers)

@@ -25,7 +25,11 @@ PARTS = {
     "locust.argument_parser:LocustArgumentParser": ("_actions",),
     "locust.event:EventHook": ("fire", "_handlers"),
     "locust.stats:RequestStats": ("log_error", "reset_all"),
-    "locust.stats:StatsEntry": ("start_time",),
+    "locust.stats": ("bucket_response_time",),
+    "locust.stats:StatsEntry": (
+        *("start_time", "extend", "num_requests", "num_reqs_per_sec", "last_request_timestamp", "response_times"),
+        *("total_response_time", "min_response_time", "max_response_time", "total_content_length"),
+    ),
     "locust.stats:StatsCSVFileWriter": ("stats_writer", "requests_csv_filehandle"),
     "locust.runners:Runner": ("register_message", "start", "stop", "quit", "_users_dispatcher"),
     "locust.runners:MasterRunner": ("client_listener",),

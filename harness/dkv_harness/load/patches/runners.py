@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import inspect
+import math
+import time
 import traceback
+from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any
 
+import locust.stats
 from gevent import getcurrent, monkey, sleep, spawn
 from locust.env import Environment
 from locust.runners import STATE_INIT, Runner, WorkerRunner
-from locust.stats import StatsCSVFileWriter
+from locust.stats import StatsCSVFileWriter, StatsEntry
 
 from dkv_harness.load.patches.parts import wrap
 from dkv_harness.load.patches.raised import LISTENER, RAISED, package_of
@@ -89,6 +93,23 @@ def leave_out(stats: Any, seconds: float) -> None:
     second.
     """
     stats.total.start_time += seconds
+
+
+def log_successes(stats: Any, route: tuple[str, str], micros: Counter[int], reply_bytes: int) -> None:
+    """Add successes to Locust's statistics, as a master adds a worker's. ``micros`` has their latencies."""
+    name, method = route
+    batch: Any = StatsEntry(stats, name, method)
+    batch.num_requests = batch.num_reqs_per_sec[int(time.time())] = micros.total()
+    batch.last_request_timestamp = time.time()
+    batch.total_content_length = reply_bytes
+    batch.min_response_time = min(micros) / 1e3
+    batch.max_response_time = max(micros) / 1e3
+    batch.total_response_time = math.sumprod(micros.keys(), micros.values()) / 1e3
+    bucket = locust.stats.bucket_response_time  # A locustfile may replace it.
+    for latency, count in micros.items():
+        batch.response_times[bucket(latency / 1e3)] += count
+    stats.get(name, method).extend(batch)
+    stats.total.extend(batch)
 
 
 def chosen_classes(environment: Environment) -> Sequence[Any]:

@@ -6,6 +6,7 @@ import logging
 import math
 import sys
 import uuid
+from abc import abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from enum import Enum, auto
@@ -21,6 +22,8 @@ from dkv_harness.experiment import event_list
 from dkv_harness.load.clients import missing_credentials
 from dkv_harness.load.cluster import polling, usage
 from dkv_harness.load.cluster.preload import Preload
+from dkv_harness.load.counters.allowance import RequestsMade, WorkerLimits
+from dkv_harness.load.counters.calls import ALLOWANCE_POLL_S
 from dkv_harness.load.counters.ledger import Users
 from dkv_harness.load.counters.requirement import REQUESTS, check_names
 from dkv_harness.load.counters.timeline import Timeline
@@ -29,6 +32,7 @@ from dkv_harness.load.events.course import Course
 from dkv_harness.load.events.event_run import EventRun
 from dkv_harness.load.fleet.fleets import Orders
 from dkv_harness.load.fleet.shape import shape_of
+from dkv_harness.load.light import plain
 from dkv_harness.load.options import flags
 from dkv_harness.load.options.edits import Edits
 from dkv_harness.load.pacing import choices
@@ -46,7 +50,7 @@ from dkv_harness.load.roles.observing import Observer
 from dkv_harness.load.roles.run_state import Run
 from dkv_harness.load.roles.run_timer import RunTimer
 from dkv_harness.load.roles.sending import SendingRun
-from dkv_harness.load.roles.workers import BRIEFING, EXCEPTIONS, LEDGER, RESET, Briefing, Workers
+from dkv_harness.load.roles.workers import BRIEFING, EXCEPTIONS, LEDGER, MADE, RESET, Briefing, Workers
 from dkv_harness.load.verdict import blind_spots, differences, screen, so_far
 from dkv_harness.load.verdict.judging import Happened, fault_warnings, judge
 from dkv_harness.load.verdict.screen import Rank
@@ -62,6 +66,8 @@ from dkv_harness.workloads import ycsb
 if TYPE_CHECKING:  # Importing Locust patches the standard library.
     from locust.env import Environment
 
+LIMITS_S = 0.05
+"""How often a master divides the rest of ``--dkv-requests`` anew. A test's end is measured up to that much late."""
 WRITERS = "writers"
 """The process name under which a Locust master records its own requests.
 
@@ -319,6 +325,22 @@ class CoordinatingRun(Run):
         self.tasks.spawn(polling.metrics, self.cluster, self.ledger)
         if plan.rate_per_s or plan.events:
             self.tasks.spawn(self._course.follow).link(lambda _: self._end_test())
+        if plan.requests:
+            self.tasks.spawn(self._wait_for_requests, plan.requests).link(lambda _: self._end_test())
+
+    def _wait_for_requests(self, total: int) -> None:
+        """Return when that many requests have ended. At a rate, return when they have begun, since more become due.
+
+        The end of the test then waits for their answers.
+        """
+        made = RequestsMade()
+        while (made.begun if self.plan.rate_per_s else made.ended) < total:
+            made = self._next_requests_made()
+        self._observer.has_all_requests = True
+
+    @abstractmethod
+    def _next_requests_made(self) -> RequestsMade:
+        """Wait a moment, and return the count of all processes' requests."""
 
     def _start_writers(self) -> None:
         if self.fleets is None:
@@ -487,7 +509,7 @@ class CoordinatingRun(Run):
 
     def breaking_off(self, error: SystemExit) -> None:
         if is_success(error) and self._phase is not Phase.IDLE:
-            unjudged = "dkv: sys.exit() ended the test before its verdict; end a test by runner_of(environment).quit()"
+            unjudged = "dkv: sys.exit() ended the test before its verdict; end a test by environment.runner.quit()"
             error.code = unjudged if self.verdict is None else self.verdict.exit_code
 
     def _after_verdict(self) -> Iterator[Reason]:
@@ -642,6 +664,10 @@ def _logged(sentences: Iterable[str]) -> list[str]:
 class LocalRun(CoordinatingRun, SendingRun):
     """The only process: it leads the test, and generates its load."""
 
+    def _next_requests_made(self) -> RequestsMade:
+        sleep(ALLOWANCE_POLL_S)
+        return self.requests_made()
+
 
 class MasterRun(CoordinatingRun):
     """The master: it divides the rate among its workers, and adds up what they measure."""
@@ -651,6 +677,7 @@ class MasterRun(CoordinatingRun):
         self._workers = Workers(environment.runner, self.receive)
         self._lost_workers = False
         self._awaits_load = False
+        self._limits = WorkerLimits(0)
 
     def listen(self, hooks: Any) -> None:
         super().listen(hooks)
@@ -671,11 +698,18 @@ class MasterRun(CoordinatingRun):
     def _start(self) -> None:
         super()._start()
         self._awaits_load = True
+        self._limits = WorkerLimits(self.plan.requests or 0)
         self._fleet_orders = self._fleet_orders._replace(contending="")
         self._brief()
         self.tasks.spawn(self._workers.follow)
         if self.fleets:
             self.tasks.spawn(self._keep_contenders)
+
+    def _next_requests_made(self) -> RequestsMade:
+        self._workers.allow(self._limits, is_paced=bool(self.plan.rate_per_s))
+        sleep(LIMITS_S)
+        self._workers.collect()
+        return self._limits.made
 
     def _keep_contenders(self) -> None:
         """Until killed, keep one worker chosen as the only one whose ``FleetUser`` instances compete for the locks.
@@ -703,6 +737,8 @@ class MasterRun(CoordinatingRun):
             keeps_requests=self.ledger.keeps_requests,
             default_host=self.cluster.default_host,
             fleet=self._fleet_orders if self.plan.has_fleet else None,
+            user_classes=[*self.environment.user_classes_by_name],
+            why_not_light=plain.why_not(self.environment, self.plan, self.environment.user_classes),
         )
         runner_of(self.environment).send_message(BRIEFING, briefing, client_id)
 
@@ -718,6 +754,9 @@ class MasterRun(CoordinatingRun):
         The report has no ledger if the worker has no ``Run`` yet, or if its locustfile does not import dkv.
         """
         RAISED.add(data.get(EXCEPTIONS, {}))
+        if MADE in data:
+            worker, made = data[MADE]
+            self._limits.reported[worker] = RequestsMade(*made)
         if LEDGER in data:
             if data[LEDGER]["is_running"] and self._awaits_load:  # Until now the workers' own listeners ran.
                 self._awaits_load = False

@@ -17,6 +17,7 @@ from dkv_harness.load.cluster.under_load import UnderLoad
 from dkv_harness.load.counters import shortfall
 from dkv_harness.load.counters.ledger import Ledger
 from dkv_harness.load.counters.stopped_users import StoppedUsers
+from dkv_harness.load.counters.window import LIGHT
 from dkv_harness.load.events.course import Course
 from dkv_harness.load.fleet.shape import shape_of
 from dkv_harness.load.fleet.sizes import Sizes
@@ -28,7 +29,7 @@ from dkv_harness.load.patches.runners import runner_of
 from dkv_harness.load.roles.run_timer import RunTimer
 from dkv_harness.load.verdict.differences import RAMP
 from dkv_harness.results.causes import Fault
-from dkv_harness.results.load_record import Asked, Ending, LoadRecord, Observed
+from dkv_harness.results.load_record import Asked, Ending, LoadGenerator, LoadRecord, Observed
 from dkv_harness.runtime.shared_clock import CLOCK
 
 if TYPE_CHECKING:  # Importing Locust patches the standard library.
@@ -52,6 +53,8 @@ class Observer:
         self._completed_users = 0
         """The highest number of users that was asked for, and that Locust has finished starting."""
         self.spawned_users = 0
+        self.has_all_requests = False
+        """Whether the number of ``--dkv-requests`` has been reached."""
 
     @property
     def record(self) -> LoadRecord:
@@ -139,6 +142,8 @@ class Observer:
         )
 
     def _ending(self, plan: flags.Plan, is_course_over: bool, elapsed_s: float) -> Ending:
+        if self.has_all_requests:
+            return Ending.REQUESTS
         if is_course_over and plan.events:
             return Ending.EVENTS
         if is_course_over:
@@ -167,7 +172,11 @@ class Observer:
         window = measured.window
         reading = course.steps[0].window if course.steps else window
         has_begun = self._observed.elapsed_s > 0
+        why_not_light = max((users.why_not_light for users in ledger.users.values()), default="")
+        is_light = not why_not_light and any(each.counts[LIGHT] for each in (window, reading))
         self._note(
+            generator=LoadGenerator.LIGHT if is_light else LoadGenerator.USERS,
+            why_not_light=why_not_light,
             measured_s=max(0.0, window.ended_s - measured.began_s) if has_begun else 0.0,
             users_in_on_start=sum(users.in_on_start for users in measured.users.values()),
             idle_s=max(0.0, window.ended_s - measured.users_stopped_s),
@@ -196,6 +205,7 @@ def asked_of(environment: Environment, options: Namespace, plan: flags.Plan) -> 
         own_wait_time=tuple(user.__name__ for user in ours if package_of(user.wait_time) != "dkv_harness"),
         has_events=bool(plan.events),
         finds_limit=plan.finds_limit,
+        requests=plan.requests,
         flags=(*flags.given(options), *_ignored_by_shape(environment, options)),
     )
 

@@ -23,11 +23,15 @@ from dkv_harness.load.clients import open_files
 from dkv_harness.load.clients.pool import Pool
 from dkv_harness.load.clients.python_client import PythonClient
 from dkv_harness.load.clients.records import Records
+from dkv_harness.load.clients.routing import RoutedCluster, Router
+from dkv_harness.load.counters.allowance import Allowance, RequestsMade
 from dkv_harness.load.counters.calls import CALLS, speaks_http, wait_of
 from dkv_harness.load.counters.hiccups import BEAT_S, Hiccups
 from dkv_harness.load.counters.ledger import Users
 from dkv_harness.load.counters.processors import Processors
 from dkv_harness.load.fleet.fleets import Orders
+from dkv_harness.load.light import plain
+from dkv_harness.load.light.generator import LightGenerator
 from dkv_harness.load.options import flags
 from dkv_harness.load.pacing.pacer import Pacer
 from dkv_harness.load.patches import listeners
@@ -35,7 +39,7 @@ from dkv_harness.load.patches.raised import LISTENER, RAISED
 from dkv_harness.load.patches.runners import runner_of
 from dkv_harness.load.roles.run_state import Run
 from dkv_harness.load.roles.worker_clock import RoundTrips
-from dkv_harness.load.roles.workers import EXCEPTIONS, LEDGER, PROVIDE, Master
+from dkv_harness.load.roles.workers import ALLOW, EXCEPTIONS, LEDGER, MADE, PROVIDE, Master
 from dkv_harness.runtime.shared_clock import CLOCK
 from dkv_harness.workloads import ycsb
 
@@ -70,6 +74,9 @@ class SendingRun(Run):
     def _clear(self) -> None:
         super()._clear()
         self.pacer: Pacer | None = None
+        self.light: LightGenerator | None = None
+        """The sender of a plain test's requests. The pacer then gets no rate, so that Locust's users only wait."""
+        self._why_not_light = ""
         self.records: Records | None = None
         self.python_client: PythonClient | None = None
         self._pools: WeakValueDictionary[object, Pool] = WeakValueDictionary()
@@ -84,6 +91,8 @@ class SendingRun(Run):
         plan = self.plan
         options = self.options
         CALLS.ledger = self.ledger
+        CALLS.allowance = Allowance(self._first_allowance() if plan.requests else math.inf)
+        CALLS.has_stop_timeout = bool(self.environment.stop_timeout)
         CALLS.user_ended_s = CLOCK.now_s()
         open_files.raise_limit()
         gc.freeze()  # A collection of the imported modules' objects would hold up all users for a tenth of a second.
@@ -108,10 +117,21 @@ class SendingRun(Run):
         self.tasks.spawn(self._watch_loop)
         # Another kind of user may block the process while it waits, and a stall would then look like its own pause.
         if self.ledger.keeps_requests and all(map(speaks_http, self.environment.user_classes)):
-            self.tasks.spawn(self._beat)
+            self._pauses = Hiccups(CLOCK.now_s())
+            self.tasks.spawn(self._beat, self._pauses)
+        if plan.rate_per_s and self.has_nodes:
+            self._why_not_light = self._why_not_plain()
+            if not self._why_not_light:
+                self.light = LightGenerator(self, self._pauses)
+                _interrupt_between_greenlets()
 
-    def _beat(self) -> None:
-        pauses = self._pauses = Hiccups(CLOCK.now_s())
+    def _first_allowance(self) -> float:
+        return self.plan.requests or 0
+
+    def _why_not_plain(self) -> str:
+        return plain.why_not(self.environment, self.plan, self.environment.user_classes)
+
+    def _beat(self, pauses: Hiccups) -> None:
         with get_hub().loop.timer(BEAT_S, BEAT_S) as timer:  # Cheaper than waking a greenlet each time.
             timer.start(lambda: pauses.beat(CLOCK.now_s()))
             try:
@@ -122,12 +142,22 @@ class SendingRun(Run):
     def offer(self, rate_per_s: float, users: Mapping[str, float]) -> bool:
         if self.pacer is None or not self.pacer.is_ready():
             return False
-        self.pacer.set_rate(rate_per_s, users)
+        (self.light or self.pacer).set_rate(rate_per_s, users)
         return True
 
     def provide(self, users: Mapping[str, float]) -> None:
-        if self.pacer:
-            self.pacer.provide(users)
+        if sender := self.light or self.pacer:
+            sender.provide(users)
+
+    def router(self) -> Router:
+        return Router(cast(RoutedCluster, self.cluster), spreads_reads=self.options.dkv_reads == flags.SPREAD)
+
+    def requests_made(self) -> RequestsMade:
+        open_count = len(CALLS.open)
+        if self.light:
+            self.light.flush()
+            open_count += self.light.open_count
+        return RequestsMade(CALLS.allowance.ended + open_count, CALLS.allowance.ended)
 
     def pool_for(self, headers: Mapping[str, str], timeout_s: float) -> Pool:
         """Return the connection pool for a user.
@@ -138,6 +168,8 @@ class SendingRun(Run):
         return self._pools.setdefault((*headers.items(), timeout_s), pool) if self.pacer else pool
 
     def collect(self) -> None:
+        if self.light:
+            self.light.flush()
         super().collect()
         self._count_cpu()
         self._note_users()
@@ -177,14 +209,23 @@ class SendingRun(Run):
             users = users._replace(silent_classes=CALLS.silent_classes(), in_on_start=CALLS.count_long_starts())
         if self.pacer:
             users = users._replace(starting=self.pacer.starting, paced=self.pacer.paced_classes)
-        of_fleets = self.fleets.waits() if self.fleets else []
-        users = users._replace(delays=self.fleets.delays() if self.fleets else ())
-        self.ledger.users[self._process] = users._replace(open=[*map(wait_of, CALLS.open.values()), *of_fleets])
+        waits = [*map(wait_of, CALLS.open.values())]
+        if self.fleets:
+            waits += self.fleets.waits()
+        if self.light:
+            waits += self.light.waits()
+            users = users._replace(starting=int(self.light.is_connecting))
+        delays = self.fleets.delays() if self.fleets else ()
+        self.ledger.users[self._process] = users._replace(open=waits, delays=delays, why_not_light=self._why_not_light)
 
     def _stop(self) -> None:
         self._pauses = None
         if self.pacer:
             self.pacer.end_rate()
+        if self.light:
+            self.light.end_rate()
+        if self.requests_made().begun >= CALLS.allowance.limit:  # Later requests were not meant to be sent.
+            del self.window.counts["unsent"]
         super()._stop()
         self.awaits_answers = True
         try:
@@ -193,6 +234,9 @@ class SendingRun(Run):
             self.awaits_answers = False
             if self.pacer:
                 self.pacer.stop()
+            if light := self.light:
+                self.light = None
+                light.close()
 
     def _await_answers(self) -> None:
         """Wait until each open request of dkv's users has been answered or has timed out.
@@ -203,7 +247,11 @@ class SendingRun(Run):
         until_s = time.monotonic() + self.plan.await_s + TIMEOUT_SLACK_S
         sentence = f"dkv: waiting for the last answers, for {self.plan.await_s:g} s at most"
         notice = spawn_later(NOTICE_S, logging.getLogger(__name__).info, sentence)
-        while not awaited.isdisjoint(CALLS.open.items()) and time.monotonic() < until_s:
+
+        def is_waiting() -> bool:
+            return not awaited.isdisjoint(CALLS.open.items()) or bool(self.light and self.light.open_count)
+
+        while is_waiting() and time.monotonic() < until_s:
             sleep(ANSWERS_POLL_S)
         notice.kill(block=False)
         if awaited:
@@ -246,6 +294,7 @@ class WorkerRun(SendingRun):
         self._master = Master(environment.runner, self.send, self.offer)
         self._round_trips = RoundTrips(environment.runner)
         runner_of(environment).register_message(PROVIDE, lambda msg, **_: self.provide(msg.data))
+        runner_of(environment).register_message(ALLOW, lambda msg, **_: self._allow(msg.data))
         if getattr(self.options, "processes", None):
             spawn(self._quit_with_parent, os.getppid())
             if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
@@ -295,6 +344,20 @@ class WorkerRun(SendingRun):
         if self._master.has_briefed:
             self.tasks.spawn(self._round_trips.keep_correcting)
 
+    def _first_allowance(self) -> float:
+        return 0
+
+    def _allow(self, limit: int) -> None:
+        CALLS.allowance.limit = limit
+        if self.light:
+            self.light.flush()
+
+    def _why_not_plain(self) -> str:
+        """A worker has all classes of its locustfile, so its master names those of the test."""
+        briefing = self._master.briefing
+        users = [user for user in self.environment.user_classes if user.__name__ in briefing.user_classes]
+        return briefing.why_not_light or plain.why_not(self.environment, self.plan, users)
+
     def _orders(self) -> Orders:
         return Orders(*self._master.briefing.fleet)
 
@@ -303,6 +366,8 @@ class WorkerRun(SendingRun):
         self.collect()
         data[LEDGER] = self.ledger.take() | {"is_running": self.is_running}
         data[EXCEPTIONS] = RAISED.take()
+        if self.is_running and self.plan.requests:
+            data[MADE] = self._process, self.requests_made()
 
     def _stop(self) -> None:
         super()._stop()
@@ -339,6 +404,17 @@ class WorkerRun(SendingRun):
         while os.getppid() == parent:
             sleep(PARENT_S)
         runner_of(self.environment).quit()
+
+
+def _interrupt_between_greenlets() -> None:
+    """Keep the next Ctrl-C from striking within the light generator, which then could not await its last answers."""
+
+    def interrupt(*_: object) -> None:
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        _interrupt_main_greenlet()
+
+    if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
+        signal.signal(signal.SIGINT, interrupt)
 
 
 def _interrupt_main_greenlet() -> None:

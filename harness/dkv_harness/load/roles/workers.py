@@ -11,7 +11,7 @@ import math
 import os
 import signal
 import uuid
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from itertools import count
 from time import monotonic
@@ -22,6 +22,7 @@ import gevent
 import psutil
 from locust.runners import MASTER_HEARTBEAT_TIMEOUT, STATE_RUNNING
 
+from dkv_harness.load.counters.allowance import WorkerLimits
 from dkv_harness.load.patches import runners
 from dkv_harness.load.roles import worker_clock
 
@@ -31,6 +32,9 @@ ASK = "dkv_ask"
 REPORT = "dkv_report"
 RESET = "dkv_reset"
 PROVIDE = "dkv_provide"
+ALLOW = "dkv_allow"
+MADE = "dkv_made"
+"""With ``--dkv-requests``, ALLOW has a worker's limit, and the field MADE of a report has its ``RequestsMade``."""
 QUITTING = "dkv_quitting"
 """The message by which the master announces that it is quitting.
 
@@ -87,6 +91,8 @@ class Briefing(NamedTuple):
     default_host: str | None = None
     fleet: Any = None
     """The ``Orders`` of the test's fleets, if it has any. The master sends the briefing again when they change."""
+    user_classes: Sequence[str] = ()
+    why_not_light: str = "the master does not import dkv"
 
 
 _briefings = WeakKeyDictionary[Any, Briefing]()
@@ -167,6 +173,13 @@ class Workers:
         active = self._active()
         for worker in active:
             self._runner.send_message(PROVIDE, {name: count / len(active) for name, count in users.items()}, worker)
+
+    def allow(self, limits: WorkerLimits, *, is_paced: bool) -> None:
+        """Send the workers their next limits for ``--dkv-requests``. In a paced test they send even without users."""
+        active = self._active()
+        sending = [worker for worker in active if is_paced or self._runner.clients[worker].user_count]
+        for worker, limit in limits.next_round(active, sending).items():
+            self._runner.send_message(ALLOW, limit, worker)
 
     def follow(self) -> None:
         """Redistribute the users whenever workers come, go or return. Runs for one test, until it is killed.

@@ -9,38 +9,31 @@ from __future__ import annotations
 import random
 import sys
 import time
-from contextlib import suppress
 from itertools import count
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import quote
 
 import msgspec
 from gevent import getcurrent, sleep
 from locust import FastHttpUser, tag
 from locust.env import Environment
-from locust.exception import CatchResponseError, StopUser
+from locust.exception import StopUser
 
-from dkv.client.kernel.choice import HOPS_MAX
-from dkv.client.kernel.nodes import parse_address
-from dkv.client.requests.arguments import credentials
-from dkv.errors import LeaderHint
-from dkv.protocol import invitations
+from dkv_harness.generators.responses import Response
 from dkv_harness.load.clients import asyncio_loop, records
 from dkv_harness.load.clients.pool import Pool
 from dkv_harness.load.clients.redirects import forwarded
 from dkv_harness.load.clients.replies import (
-    NO_FILES,
     Answer,
-    Response,
-    document,
     failure,
     found_nothing,
-    message_of,
+    needs_base64,
     rejection_in,
     value_in,
 )
+from dkv_harness.load.clients.routing import LEADERS_LEVELS, RoutedRequest
+from dkv_harness.load.counters import reporting
 from dkv_harness.load.counters.calls import CALLS
-from dkv_harness.load.options import flags
 from dkv_harness.load.pacing.pacer import Pacer
 from dkv_harness.load.patches.http_clients import PacedEvent
 from dkv_harness.load.run import SEED, run_of
@@ -50,11 +43,6 @@ from dkv_harness.workloads import ycsb
 
 PAGE = 100
 """The number of keys that one scan reads."""
-SPARE_CONNECTIONS = 2
-"""The factor by which each node's number of connections exceeds an even share, if the load is balanced over all nodes.
-
-The surplus is needed because some nodes answer more slowly than others.
-"""
 HOLD_S = 0.1
 """The interval at which an idle user checks whether it may send again.
 
@@ -62,16 +50,34 @@ Users must not send while a finished test is waiting for the answers to its last
 """
 _EXAMPLES = ("kv_mixed", "kv_read", "kv_write", "kv_wide", "kv_watch")
 
-_INVITED = {invitations.HEADER.lower(): "1"}
-
 _numbers = count()
 _encode = msgspec.json.Encoder().encode
+
+
+class Turn(NamedTuple):
+    """A place in the schedule that a task has already waited for. ``began_s`` is by ``perf_counter``."""
+
+    began_s: float
+    is_rmw: bool = False
+    """Whether a get and a set share it. They are then reported as one read-modify-write."""
+
+
+class Ended(NamedTuple):
+    """How an operation has ended."""
+
+    has_succeeded: bool
+    reply: Answer | Response
+
+    def value(self, operation: str) -> Any:
+        """Return the operation's result. A raw reply is decoded only now, which takes time."""
+        return self.reply.value if isinstance(self.reply, Answer) else value_in(self.reply, operation)
 
 
 class KvUser(FastHttpUser):
     """A Locust user with a task for each key-value operation. Subclasses choose the mix of tasks.
 
     For speed, the operations use their own connections. ``self.client`` is Locust's, for a subclass's own requests.
+    Invariant: the user holds no state of a call, because a task may make several at once.
     """
 
     abstract = True
@@ -96,19 +102,14 @@ class KvUser(FastHttpUser):
         worker = getattr(environment.runner, "worker_index", 0)
         self.rng = random.Random(f"{SEED} {worker} {next(_numbers)}")  # each process numbers its users from 0
         access = run.access
-        self._headers = {"Content-Type": "application/json", **credentials(access.token)}
+        self._headers = access.json_headers
         self._connections: Pool | None = None
-        self._last_answer: Answer | Response = Answer()
-        self._intended_s: float | None = None
-        self._rmw_began_s: float | None = None
-        """When the current read-modify-write began; None outside of one."""
-        is_raw = not (self.proxy_host or run.python_client or run.foreign)
+        is_raw = not (self.proxy_host or run.python_client or run.foreign or run.light)
         is_before_load = run.pacer is not None and run.pacer.is_paused
         self._connects_ahead = is_raw and (access.tls is not None or is_before_load)
         if run.python_client:
             self._connects_ahead = is_before_load
-        self._is_balanced = run.cluster.is_balanced
-        self._follows_invitations = run.options.dkv_reads != flags.SPREAD and not self._is_balanced
+        self._node_router = run.router()
         if access.tls is not None:
             self.insecure = False  # By default Locust accepts any certificate.
             self.ssl_context_factory = lambda **_: access.tls
@@ -148,13 +149,14 @@ class KvUser(FastHttpUser):
         """Return the seconds to wait between two tasks: the think time, or 0 if the pacer decides."""
         return 0.0 if self.run_of.pacer else float(self.run_of.options.dkv_think_time)
 
-    def take_turn(self) -> None:
-        """In a test at a fixed rate, wait until this user's next operation is due.
+    def take_turn(self) -> Turn:
+        """Wait until this user's next operation is due, which is at once in a closed loop.
 
-        Calling it is optional, because each operation otherwise does this wait itself.
+        Each operation does that by itself, unless it is given the result.
         """
-        if self.run_of.pacer and self._intended_s is None:
-            self._intended_s = self._wait_until_due()
+        began_s = self._wait_until_due()
+        CALLS.wait_for_allowance()
+        return Turn(began_s if self.run_of.pacer else time.perf_counter())
 
     def _wait_until_due(self) -> float:
         pacer = self.run_of.pacer
@@ -179,20 +181,10 @@ class KvUser(FastHttpUser):
             self._open_own_share()
 
     def _open_own_share(self) -> None:
-        """Before the load starts, open this user's part of the connections in the shared pool.
-
-        The pool gets one connection to the leader for each user, because all users may be waiting for the leader at
-        once. It gets fewer connections to each follower.
-        """
-        nodes = self.run_of.nodes
+        """Before the load starts, open this user's part of the connections in the shared pool."""
         pool = self._connections or self._join_pool()
-        for node in nodes.known:
-            if nodes.is_excluded(node, time.monotonic()):
-                continue
-            if self._is_balanced:
-                pool.open_ahead(node, SPARE_CONNECTIONS / len(nodes))
-            else:
-                pool.open_ahead(node, 1 if nodes.leader in (node, None) else 1 / len(nodes))
+        for node, share in self._node_router.shares_ahead().items():
+            pool.open_ahead(node, share)
 
     @tag("get", "read")  # type: ignore[type-var]  # Locust ignores what a task returns.
     def get(self, key: str | None = None, *, name: str = "") -> str | bytes | None:
@@ -200,8 +192,8 @@ class KvUser(FastHttpUser):
 
         Without ``key``, read a randomly chosen key and return None. ``name`` replaces ``kv:get`` in the tables.
         """
-        self._get(self._key() if key is None else key, name)
-        return None if key is None else self._last_value("get")
+        ended = self._get(self._key() if key is None else key, name)
+        return None if key is None else ended.value("get")
 
     @tag("set", "write")  # type: ignore[type-var]
     def set(
@@ -220,13 +212,13 @@ class KvUser(FastHttpUser):
         command = self._set_command(self._key() if key is None else key, value)
         if ttl is not None or cas is not None:
             command |= self._only_for_dkv(ttl=ttl, cas=cas)
-        self._do(command, at_leader=True, row=name)
-        return None if key is None else self._last_value("set")
+        ended = self._do(command, at_leader=True, row=name)
+        return None if key is None else ended.value("set")
 
     def incr(self, key: str, by: int = 1, *, ttl: float | None = None, name: str = "") -> int | None:
         """Add to the counter ``key`` and return the sum, or None if the request fails. A new key gets the ``ttl``."""
-        self._do({"cmd": "incr", "key": key, **self._only_for_dkv(by=by, ttl=ttl)}, at_leader=True, row=name)
-        total: int | None = self._last_value("incr")
+        command = {"cmd": "incr", "key": key, **self._only_for_dkv(by=by, ttl=ttl)}
+        total: int | None = self._do(command, at_leader=True, row=name).value("incr")
         return total
 
     @tag("delete", "write")
@@ -277,7 +269,7 @@ class KvUser(FastHttpUser):
             case ycsb.Operation.UPDATE:
                 self._set(known.chosen(self.rng))
             case ycsb.Operation.INSERT:
-                if self._set(known.name(number := known.new())):
+                if self._set(known.name(number := known.new())).has_succeeded:
                     known.inserted(number)
             case ycsb.Operation.SCAN:
                 self._scan(records.before(known.chosen(self.rng)), ycsb.scan_keys(self.rng))
@@ -286,12 +278,9 @@ class KvUser(FastHttpUser):
 
     def _read_modify_write(self, key: str) -> None:
         """Read a key and, if that succeeds, write it. As in YCSB, this is paced and reported as one operation."""
-        self._rmw_began_s = self._begin()
-        try:
-            if self._get(key):
-                self._set(key)
-        finally:
-            self._rmw_began_s = None
+        turn = Turn(self.take_turn().began_s, is_rmw=True)
+        if self._get(key, turn=turn).has_succeeded:
+            self._set(key, turn)
 
     def _key(self) -> str:
         return records.key(self.run_of.zipf.draw(self.rng))
@@ -302,54 +291,41 @@ class KvUser(FastHttpUser):
             raise ValueError("incr, ttl and cas work only with dkv: another system has a plain get, set and delete")
         return {name: value for name, value in fields.items() if value is not None}
 
-    def _last_value(self, operation: str) -> Any:
-        """Return the result of this user's last operation. A raw reply is decoded only now, which takes time."""
-        last = self._last_answer
-        return last.value if isinstance(last, Answer) else value_in(last, operation)
-
-    def _get(self, key: str, row: str = "") -> bool:
+    def _get(self, key: str, row: str = "", turn: Turn | None = None) -> Ended:
         level = self.run_of.options.dkv_level
-        return self._do({"cmd": "get", "key": key, "level": level}, at_leader=level in ("weak", "strong"), row=row)
+        command = {"cmd": "get", "key": key, "level": level}
+        return self._do(command, at_leader=level in LEADERS_LEVELS, row=row, turn=turn)
 
-    def _set(self, key: str) -> bool:
-        return self._do(self._set_command(key), at_leader=True)
+    def _set(self, key: str, turn: Turn | None = None) -> Ended:
+        return self._do(self._set_command(key), at_leader=True, turn=turn)
 
     def _set_command(self, key: str, value: str | None = None) -> dict[str, Any]:
         return {"cmd": "set", "key": key, "val": self.run_of.value if value is None else value}
 
-    def _scan(self, after: str, keys: int, prefix: str = records.PREFIX, row: str = "") -> bool:
+    def _scan(self, after: str, keys: int, prefix: str = records.PREFIX, row: str = "") -> None:
         level = self.run_of.options.dkv_level
         if self.run_of.python_client:
-            command = {"cmd": "scan", "prefix": prefix, "after": after, "limit": keys, "level": level}
-            return self._do_by_client(command, row)
+            self._do_by_client({"cmd": "scan", "prefix": prefix, "after": after, "limit": keys, "level": level}, row)
+            return
         quoted = prefix if prefix is records.PREFIX else quote(prefix)
         path = f"/v1/kv?prefix={quoted}&after={after}&limit={keys}&level={level}"
-        return self._send_raw("scan", "GET", path, None, at_leader=level in ("weak", "strong"), mutates=False, row=row)
+        self._send_raw("scan", "GET", path, None, at_leader=level in LEADERS_LEVELS, mutates=False, row=row)
 
-    def _begin(self) -> float:
-        """Return the start time of the next operation, on the ``perf_counter`` clock.
-
-        In a test at a fixed rate, first wait until the operation is due.
-        """
-        if self._rmw_began_s is not None:
-            return self._rmw_began_s
-        intended_s, self._intended_s = self._intended_s, None
-        return self._wait_until_due() if intended_s is None else intended_s
-
-    def _do(self, command: dict[str, Any], *, at_leader: bool, row: str = "") -> bool:
-        """Run an operation, and return whether it succeeded. ``row`` is the user's name for it, if any."""
+    def _do(self, command: dict[str, Any], *, at_leader: bool, row: str = "", turn: Turn | None = None) -> Ended:
+        """Run an operation. ``row`` is the user's name for it, if any."""
         if self.run_of.foreign or self.run_of.python_client:
-            return self._do_by_client(command, row)
+            return self._do_by_client(command, row, turn)
         name = command["cmd"]
+        key = command["key"]
         return self._send_raw(
-            name, "POST", "/", command, at_leader=at_leader, mutates=name != "get", key=command["key"], row=row
+            name, "POST", "/", command, at_leader=at_leader, mutates=name != "get", key=key, row=row, turn=turn
         )
 
-    def _do_by_client(self, command: dict[str, Any], row: str = "") -> bool:
+    def _do_by_client(self, command: dict[str, Any], row: str = "", turn: Turn | None = None) -> Ended:
         """Run an operation through a client that picks nodes and retries by itself: dkv's, or another system's."""
         run = self.run_of
-        began_s = self._begin()
-        answer = self._last_answer = Answer()
+        turn = turn or self.take_turn()
+        answer = Answer()
 
         def on_empty() -> None:
             if not row:
@@ -360,7 +336,7 @@ class KvUser(FastHttpUser):
             if value is None:
                 on_empty()
 
-        route = self._open_call("KV", command["cmd"], row, began_s)
+        route = self._open_call("KV", command["cmd"], row, turn)
         try:
             if run.foreign:
                 code = run.foreign.do(self._store, command, on_read)
@@ -371,9 +347,9 @@ class KvUser(FastHttpUser):
             CALLS.close(error)
             raise
         if code is not None:
-            self._note_rejection(route, code, answer.rejection)
-        self._fire_request(route, command["cmd"], began_s, code, answer.node)
-        return code is None
+            run.ledger.note_rejection(route, code, answer.rejection)
+        self._fire_request(route, command["cmd"], turn, code, answer.node)
+        return Ended(code is None, answer)
 
     def _send_raw(
         self,
@@ -386,8 +362,9 @@ class KvUser(FastHttpUser):
         mutates: bool,
         key: str | None = None,
         row: str = "",
-    ) -> bool:
-        """Send a raw HTTP request, follow redirects, and return whether it succeeded.
+        turn: Turn | None = None,
+    ) -> Ended:
+        """Send a raw HTTP request, and follow its redirects.
 
         Locust counts it as ``row``, or else as ``kv:<name>``. The hash slot of ``key`` is used to choose the node.
         """
@@ -396,91 +373,41 @@ class KvUser(FastHttpUser):
             raise ValueError(f"{name} works only with dkv: a KvUser of another system has get, set and delete")
         body = b"" if document is None else _encode(document)
         run.renew_routes()
-        began_s = self._begin()
-        nodes = run.nodes
-        slot = nodes.slot(key)
-        at_leader = at_leader and not self._is_balanced
-        may_be_invited = name == "get" and self._follows_invitations
-        node = nodes.choose(
-            time.monotonic(),
-            at_leader=at_leader,
-            slot=slot,
-            any_speed=True,
-            may_be_invited=may_be_invited,
-        )
-        route = self._open_call(method, name, row, began_s)
+        turn = turn or self.take_turn()
+        request = self._node_router.begin(name, key, at_leader)
+        route = self._open_call(method, name, row, turn)
         try:
-            node, response = self._send_and_follow(node, method, path, body, mutates, key)
+            response = self._send_and_follow(request, method, path, body, mutates)
+            if name == "get" and needs_base64(response):
+                body = _encode({**document, "encoding": "base64"})
+                response = self._send_and_follow(request, method, path, body, mutates)
         except BaseException as error:
             CALLS.close(error)
             raise
         code = failure(response.status_code, response.content, response.error, mutates=mutates)
-        self._last_answer = response
-        if code is not None:
-            self._note_rejection(route, code, rejection_in(response))
-        elif not (mutates or row) and found_nothing(response):
-            run.ledger.window.empty[name] += 1
-        # An invitation holds for its whole time. If one reply without it ended it, each burst after a pause would go
-        # to the followers, where it costs more, and so prolong itself.
-        if may_be_invited and response.invites:
-            nodes.hear_invitation(node, _INVITED, time.monotonic())
-        self._learn(node, response.status_code, code, at_leader, nodes.slot(key) if slot is None else slot)
-        self._fire_request(route, name, began_s, code, node, response, f"{run.access.scheme}://{node}{path}")
-        return code is None
-
-    def _send_and_follow(
-        self, node: str, method: str, path: str, body: bytes, mutates: bool, key: str | None
-    ) -> tuple[str, Response]:
-        """Send a request and follow its redirects. Return the last node and its response."""
-        redirects = self.run_of.redirects
-        nodes = self.run_of.nodes
-        is_forwarded = redirects is not None and redirects.is_forwarded(nodes.slot(key))
-        response = self._send(node, method, forwarded(path) if is_forwarded else path, body, mutates)
-        for _ in range(HOPS_MAX):
-            if response.status_code != 307:
-                break
-            named = document(response.content).get("leader") or {}
-            hint = LeaderHint(str(named.get("id", "")), str(named.get("rest", "")))
-            if redirects and hint.rest:
-                redirects.note_redirect(node, hint)
-                address = redirects.address_of(hint)
-                if address is None and not is_forwarded:  # If a proxy drops that parameter, the redirect is followed.
-                    is_forwarded = True
-                    redirects.begin_forwarding(nodes.slot(key))
-                    response = self._send(node, method, forwarded(path), body, mutates)
-                    continue
-                hint = LeaderHint(hint.id, address or hint.rest)
-            leader = self._learn_leader(node, hint, key)
-            if leader is None:
-                break
-            node = leader
-            is_forwarded = False
-            response = self._send(node, method, path, body, mutates)
-        return node, response
-
-    def _learn_leader(self, node: str, hint: LeaderHint, key: str | None) -> str | None:
-        """Return the address of the leader to which ``node`` has redirected a request.
-
-        Later requests go straight to that leader, unless the test spreads its requests over all nodes.
-        """
-        if self._is_balanced:
-            with suppress(ValueError):
-                return parse_address(hint.rest)
-            return None
-        nodes = self.run_of.nodes
-        nodes.forget_leader(node, nodes.slot(key))
-        return nodes.learn(hint, nodes.slot(key))
-
-    def _send(self, node: str, method: str, path: str, body: bytes, mutates: bool) -> Response:
-        if self.proxy_host:
-            response = self._send_by_client(node, method, path, body)
+        self._node_router.end(request, response, code)
+        if code is None:
+            run.ledger.timeline.shares.answered(request.node, CLOCK.now_s())
         else:
-            response = (self._connections or self._join_pool()).exchange(
-                node, method, path, body, may_repeat=not mutates
-            )
-        if response.shards and not self._is_balanced:
-            self.run_of.nodes.routes.heard(node, response.shards)
-        return response
+            run.ledger.note_rejection(route, code, rejection_in(response))
+        if code is None and not (mutates or row) and found_nothing(response):
+            run.ledger.window.empty[name] += 1
+        self._fire_request(
+            route, name, turn, code, request.node, response, f"{run.access.scheme}://{request.node}{path}"
+        )
+        return Ended(code is None, response)
+
+    def _send_and_follow(self, request: RoutedRequest, method: str, path: str, body: bytes, mutates: bool) -> Response:
+        """Send a request and follow its redirects, of which ``Router`` limits the number. Return the last response."""
+        while True:
+            target = forwarded(path) if request.is_forwarded else path
+            if self.proxy_host:
+                response = self._send_by_client(request.node, method, target, body)
+            else:
+                pool = self._connections or self._join_pool()
+                response = pool.exchange(request.node, method, target, body, may_repeat=not mutates)
+            if not self._node_router.follow(request, response):
+                return response
 
     def _join_pool(self) -> Pool:
         """Get this user's connection pool, and register the user with it.
@@ -502,56 +429,30 @@ class KvUser(FastHttpUser):
         url = f"{self.run_of.access.scheme}://{node}{path}"
         got = self._unpaced_request(method, url, data=body.decode() or None, headers=self._headers, catch_response=True)
         if not got.status_code:
-            return Response(0, b"", {}, error=got.request_meta["exception"])
+            return Response.failed(got.request_meta["exception"])
         headers = {name.lower(): value for name, value in (got.headers or {}).items()}
         return Response.of(got.status_code, bytes(got.content or b""), headers)
 
-    def _learn(self, node: str, status: int, code: str | None, at_leader: bool, slot: int | None) -> None:
-        nodes = self.run_of.nodes
-        if code is None:
-            nodes.answered(node, at_leader=at_leader, slot=slot)
-            self.run_of.ledger.timeline.shares.answered(node, CLOCK.now_s())
-        elif code != NO_FILES:
-            nodes.forget_leader(node, slot)
-            self.run_of.health.failed(node, status, code)
-
-    def _open_call(self, method: str, name: str, row: str, began_s: float) -> Route:
+    def _open_call(self, method: str, name: str, row: str, turn: Turn) -> Route:
         """Note a request as open until it is reported, and return the name and the method under which it counts."""
         if row:  # Only its method tells whether such a request is a read.
             method = "GET" if name in ("get", "scan") else "POST"
         else:
-            row = f"kv:{name}" if self._rmw_began_s is None else "kv:rmw"
-        CALLS.open[getcurrent()] = began_s, method, row
+            row = "kv:rmw" if turn.is_rmw else f"kv:{name}"
+        CALLS.open[getcurrent()] = turn.began_s, method, row
         return row, method
-
-    def _note_rejection(self, route: Route, code: str, message: str) -> None:
-        """Keep the first message for each row and code. Locust gets only the code, by which it groups the failures."""
-        if message:
-            self.run_of.ledger.note_message(route[1], route[0], code, lambda: message_of(message, code))
 
     def _fire_request(
         self,
         route: Route,
         name: str,
-        began_s: float,
+        turn: Turn,
         code: str | None,
         node: str,
         response: Response | None = None,
         url: str = "",
     ) -> None:
-        """Fire Locust's ``request`` event, with the same fields as Locust's own clients give it."""
-        if self._rmw_began_s is not None and name == "get" and code is None:
-            return
-        took_s = time.perf_counter() - began_s
-        CALLS.answered_by[getcurrent()] = node
-        self.environment.events.request.fire(
-            request_type=route[1],
-            name=route[0],
-            response_time=took_s * 1e3,
-            response_length=len(response.content) if response else 0,
-            exception=None if code is None else CatchResponseError(code),
-            context=self.context(),
-            response=response,
-            start_time=time.time() - took_s,
-            url=url,
-        )
+        """Report a request to Locust, unless it is the first half of a read-modify-write."""
+        if not (turn.is_rmw and name == "get" and code is None):
+            took_s = time.perf_counter() - turn.began_s
+            reporting.fire(self.environment, route, took_s, code, node, self.context(), response, url)

@@ -42,12 +42,13 @@ class WatchingUser(KvUser):
         """Write the key once more, after opening the watch if none is open."""
         if not self._listener and not self._open():
             return
-        self.take_turn()  # Wait first, so that the event's delay does not include the wait.
+        turn = self.take_turn()  # Wait first, so that the event's delay does not include the wait.
         self._report("event", *self._deliveries.overdue(time.monotonic(), self.network_timeout))
         number = next(self._numbers)
         value = str(number).zfill(len(self.run_of.value))
         self._deliveries.sent(number, time.monotonic())
-        if not self._do({"cmd": "set", "key": self._own_key, "val": value, "ttl": TTL_S}, at_leader=True):
+        command = {"cmd": "set", "key": self._own_key, "val": value, "ttl": TTL_S}
+        if not self._do(command, at_leader=True, turn=turn).has_succeeded:
             self._deliveries.failed(number)
 
     def on_stop(self) -> None:

@@ -151,8 +151,10 @@ def _of_time(asked: Asked, observed: Observed) -> Iterator[Difference]:
     short = f"{observed.measured_s:.1f} s of {run_time_s:,g} s" if run_time_s else ""
     if _is_cut_short(asked, observed) and "--dkv-require" in asked.flags:
         yield Difference(Subject.TIME, f"it was stopped after {observed.elapsed_s:.1f} s", short=short, fails=True)
-    elif observed.ending is Ending.ERROR:
+    elif observed.ending in (Ending.ERROR, Ending.REQUESTS):
         return
+    elif asked.requests:
+        yield Difference(Subject.TIME, f"the test ended before the {asked.requests:,} requests of --dkv-requests")
     elif run_time_s:
         tolerance_s = max(EARLY_S, TIME_SHARE_MAX * run_time_s)
         measured = f"{observed.measured_s:.1f} s were measured, not the {run_time_s:,g} s of -t"
@@ -175,7 +177,7 @@ def _is_cut_short(asked: Asked, observed: Observed) -> bool:
     """
     if observed.ending is not Ending.STOPPED or asked.has_events:
         return False
-    has_planned_end = asked.run_time_s or asked.shape or asked.finds_limit or asked.is_rate_ramp
+    has_planned_end = asked.run_time_s or asked.shape or asked.finds_limit or asked.is_rate_ramp or asked.requests
     return bool(has_planned_end) or not observed.elapsed_s
 
 

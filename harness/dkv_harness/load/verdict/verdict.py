@@ -162,10 +162,9 @@ class Verdict:
         stall_ms = max((cost.stall_ms for cost in self.costs[1:] if cost.stall_ms is not None), default=None)
         listed = self.costs[: len(self.plan.schedule) + 1] if self.plan.events else []
         windows = by_window.results(self.plan.terms, listed, self.evidence.requests())
-        reading = {name for name, _ in explained.latencies.reads}
         return msgspec.structs.replace(
             self.shown.latencies.result(self.shown.seconds),
-            nodes=explained.by_node.record(explained.seconds, self.evidence.names, reading),
+            nodes=explained.by_node.record(explained.seconds, self.evidence.names, explained.latencies.reads),
             stall_ms=stall_ms,
             is_stall_endless=stall_ms == math.inf,
             limit=limit.record(self.steps, self.plan.terms, diagnosis) if self.steps else None,

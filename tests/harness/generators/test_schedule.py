@@ -5,9 +5,9 @@ from __future__ import annotations
 import json
 
 import pytest
+from dkv_harness.generators.schedule import Schedule
 from dkv_harness.load.counters.window import Window
 from dkv_harness.load.options.flags import Plan
-from dkv_harness.load.pacing.schedule import Schedule
 
 from tests.loadtests.ledgers import verdict_of
 
