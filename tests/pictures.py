@@ -227,7 +227,7 @@ async def locust(command: str, folder: Path, port_offset: int) -> bytes:
 @contextmanager
 def locusts_page(folder: Path, locustfile: str, port: int) -> Iterator[None]:
     """Locust, from when its page answers."""
-    command = ["locust", "-f", locustfile, "--web-host", "127.0.0.1", "--web-port", str(port)]
+    command = ["locust", "-f", locustfile, "--web-port", str(port)]
     with subprocess.Popen(command, cwd=folder, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
         try:
             until_s = time.monotonic() + VERB_S

@@ -17,7 +17,7 @@ from locust.runners import STATE_INIT, LocalRunner, MasterRunner, WorkerRunner
 
 from dkv_harness.load.clients.targets import NoCluster, NoneNamed
 from dkv_harness.load.counters.calls import speaks_http
-from dkv_harness.load.options import flags, unused
+from dkv_harness.load.options import flags, listening, unused
 from dkv_harness.load.pacing import choices
 from dkv_harness.load.pages import page
 from dkv_harness.load.patches import http_clients, listeners, parts, runners, user_classes
@@ -162,6 +162,7 @@ def install() -> None:
     """Register dkv's flags and listeners with Locust, once. Every locustfile calls this, so that each works alone."""
     parts.exit_without(parts.missing())
     events.init_command_line_parser.add_listener(flags.add_flags)
+    events.init_command_line_parser.add_listener(listening.default_to_loopback)
     events.init.add_listener(RAISED.guarded(_init, then=lambda: sys.exit(f"dkv: {DEFECT}")))
     listeners.add_last(events.init, _after_init)
     http_clients.install()

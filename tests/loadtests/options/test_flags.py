@@ -149,7 +149,7 @@ def test_a_stall_requirement_is_accepted_without_an_event_list() -> None:
 @pytest.mark.parametrize("host", ["", "*", "::", "192.0.2.7", *LOOPBACK])
 def test_a_web_ui_that_is_reachable_from_other_hosts_without_a_login_gets_a_warning(host: str) -> None:
     is_open = host not in LOOPBACK
-    assert exposure(SimpleNamespace(host=host, web_login=False)).endswith("use --web-host 127.0.0.1") is is_open
+    assert exposure(SimpleNamespace(host=host, web_login=False)).endswith("add --web-login") is is_open
     assert exposure(SimpleNamespace(host=host, web_login=True)) == exposure(None) == ""
 
 

@@ -357,7 +357,7 @@ def exposure(web_ui: Any) -> str:
     if web_ui is None or web_ui.web_login or is_loopback(web_ui.host or ""):
         return ""
     where = web_ui.host if web_ui.host not in (None, "", "*") else "all addresses"
-    return f"the page listens on {where} with no login, so a visitor can load any host: use --web-host 127.0.0.1"
+    return f"the page listens on {where} with no login, so a visitor can load any host: add --web-login"
 
 
 def extend(
