@@ -1,4 +1,4 @@
-"""The released versions of dkv, taken from this repository's history, for the tests of upgrades."""
+"""The previous release of dkv, taken from this repository's history, for the tests of upgrades."""
 
 from __future__ import annotations
 
@@ -13,24 +13,9 @@ import pytest
 
 from tests.system.processes import Process, Start
 
-COMMITS = {
-    "0.1.0": "d1bcc129bbc41b0a34daefa689c3e612f47f6dbc",
-    "0.5.0.dev0": "dddc0b23be1ea70b1ddd573919584272ab4a7bc2",
-    "0.7.0.dev0": "1f781ab0a839e8c46788fbc544dfda754147dae8",
-    "0.8.0.dev0": "13e3b57822c4c838b4dce2d7f53491ee42295c94",
-    "0.9.0.dev0": "555202c161ad7cfadd7e5a8b69b15c99a76ce6dd",
-    "0.9.0.dev0+2": "2ee573c3c96483a31a5bea1e1488296ed798c3fc",
-    "0.10.0.dev0": "59a8beecbec22cbaf7992f8771ed5fd51c2790b7",
-    "0.11.0.dev0": "d82571cca29a52a3c297a11d58f4d7e657599201",
-    "0.12.0": "5ef83d1a80146cc1f9fcdd83b5c8027cda1bb703",
-    "0.13.0": "899dfe1ae8519713fc99972ac3803cd996090b4c",
-    "0.14.0": "a8cdea72ca28e3a1265f7b8365e768572fa0cc4f",
-    "0.15.0": "96b1e09c36cf4e1a94ace7dfbd34ed4685ab7713",
-    "0.16.0": "b26de4355a5b42e5181d5afc790798ecb9fe19fa",
-    "0.17.0": "86bf8890f3dc60c0ee9ec544f55abcbd1b3b39eb",
-    "0.18.0": "e6a612c16924aab261ac14a48dd1919542202849",
-}
-"""Version → commit. A second release with the same version has a suffix after ``+``, as a local version has."""
+PREVIOUS = "0.19.0"
+"""The one release whose programs must work with this version. Kept archives test the data of earlier ones."""
+COMMITS = {PREVIOUS: "c00c686791be1d0e0d225012c28a85e6e005ab39"}
 _UNPACKED: dict[str, Path] = {}
 """Version → its first folder. Later tests share that, or each would compile the sources again, which takes seconds."""
 

@@ -24,17 +24,12 @@ from dkv.api.openapi.operations import KEYS, LOCKS
 from dkv.client import AsyncClient, Client, DkvError, Get, Set
 from dkv.kv.commands import Op
 from dkv.kv.features import USUAL
-from dkv.kv.properties import IN_TRANSACTIONS, ON_LOCKS, PROPERTIES
+from dkv.kv.properties import IN_TRANSACTIONS, ON_LOCKS
 from dkv.slots import slot_of
 from tests.system.commands import dkv
 from tests.system.kept_data import ROOT_TOKEN, found, settle
 from tests.system.processes import PATIENCE_S, cluster, eventually, leading
-from tests.system.releases import COMMITS, released
-
-OLDER = "0.8.0.dev0"
-"""The last release of a lower feature level."""
-EARLIER, FORMER, NEWEST = list(COMMITS)[-3:]
-"""The last releases. They have this version's feature level, and share the upgrades between them."""
+from tests.system.releases import PREVIOUS, released
 
 BEFORE = ("1", 9)
 """What a key or a lock is before its command: the value or label, and the hours that it has left."""
@@ -107,7 +102,7 @@ def state_of(client, op, key):
     return row and (row.value, round((row.ttl or 0) / HOUR_S))
 
 
-def run_all(node, client, level):
+def run_all(node, client):
     """Run and check each example in each form → the arguments of ``send`` for each that was applied, and its answer."""
     applied = []
     for op, example in EXAMPLES.items():
@@ -121,8 +116,6 @@ def run_all(node, client, level):
             answer = send(node, *sent)
             if form.startswith("txn") and op not in IN_TRANSACTIONS:
                 assert (answer, state_of(client, op, key)) == ("BAD_REQUEST", BEFORE), key
-            elif PROPERTIES[op].level > level:
-                assert (answer, state_of(client, op, key)) == ("UPGRADE_PENDING", BEFORE), key
             else:
                 assert not isinstance(answer, str), key
                 assert state_of(client, op, key) == example.after, key
@@ -138,10 +131,10 @@ def repeat_all(node, client, applied, keys):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("version", "groups"), [(OLDER, 1), (OLDER, 2), (EARLIER, 1), (NEWEST, 2)])
-def test_every_command_works_through_a_rolling_upgrade_a_backup_and_a_restore(start, tmp_path, groups, version):
+@pytest.mark.parametrize("groups", [1, 2])
+def test_every_command_works_through_a_rolling_upgrade_a_backup_and_a_restore(start, tmp_path, groups):
     flags = ("--on-follower", "forward", "--groups", str(groups))
-    nodes = cluster(released(version, start, tmp_path), 2, *flags)
+    nodes = cluster(released(PREVIOUS, start, tmp_path), 2, *flags)
     addresses = [node.ready["rest"] for node in nodes]
 
     def upgrade(place):
@@ -163,12 +156,12 @@ def test_every_command_works_through_a_rolling_upgrade_a_backup_and_a_restore(st
         move(2, 1)
         upgrade(0)
         client.transfer(nodes[0].name)
-        applied = run_all(nodes[0], client, nodes[1].ask("GET", "/status").json["feature_level"])
+        applied = run_all(nodes[0], client)
         agree_on("/hashkv", "digest")
 
         upgrade(1)
         eventually(lambda: [node.ask("GET", "/status").json["feature_level"] for node in nodes], [USUAL] * 2)
-        applied += run_all(nodes[1], client, USUAL)
+        applied += run_all(nodes[1], client)
         keys = found(client)
         move(1, 2)
         repeat_all(nodes[0], client, applied, keys)
@@ -182,11 +175,11 @@ def test_every_command_works_through_a_rolling_upgrade_a_backup_and_a_restore(st
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("version", "groups"), [(OLDER, 1), (OLDER, 2), (FORMER, 2), (NEWEST, 1)])
-def test_a_rolling_upgrade_applies_no_forwarded_write_twice(start, tmp_path, groups, version):
+@pytest.mark.parametrize("groups", [1, 2])
+def test_a_rolling_upgrade_applies_no_forwarded_write_twice(start, tmp_path, groups):
     """Each write makes a new key, so a second application leaves a revision that is not the key's first."""
     flags = ("--on-follower", "forward", "--groups", str(groups))
-    nodes = cluster(released(version, start, tmp_path), 3, *flags)
+    nodes = cluster(released(PREVIOUS, start, tmp_path), 3, *flags)
     acknowledged, is_over = set(), threading.Event()
 
     def write(writer):

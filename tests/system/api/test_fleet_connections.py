@@ -21,7 +21,6 @@ from dkv.client.requests.protocol import Request
 from dkv.client.requests.steps import Send
 from dkv.client.transport.pool_sync import Pool
 from tests.system.processes import PATIENCE_S, cluster, eventually, leading
-from tests.system.releases import released
 from tests.system.watching import rest
 
 pytestmark = pytest.mark.slow
@@ -150,14 +149,11 @@ def test_the_watches_of_a_stopping_node_move_to_the_node_that_has_joined_last(st
     assert (watch() if kind is Client else asyncio.run(watch_async())) == (["v"] * 12, 6)
 
 
-@pytest.mark.parametrize(("version", "connections"), [("0.17.0", 2), (None, 1)])
-def test_calls_take_over_the_connection_of_a_probe_only_if_the_node_still_serves_it_fast(
-    start, tmp_path, version, connections
-):
-    node = (start if version is None else released(version, start, tmp_path))("n1")
+def test_calls_take_over_the_connection_of_a_probe(start):
+    node = start("n1")
     node.put("k", "v")
     address = node.ready["rest"]
     with closing(Pool(threading.RLock())) as pool:
         assert pool.exchange(probes.probe_of(address, "/nodes", {}, PATIENCE_S)).status == 200
         assert pool.exchange(Send(address, Request("GET", "/v1/kv/k"), PATIENCE_S)).status == 200
-        assert len(pool._idle[address] + pool._idle_probes[address]) == connections
+        assert len(pool._idle[address] + pool._idle_probes[address]) == 1

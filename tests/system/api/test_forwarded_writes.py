@@ -9,7 +9,7 @@ import pytest
 from dkv.client import Client
 from tests.system.kept_data import settle
 from tests.system.processes import PATIENCE_S, cluster, eventually
-from tests.system.releases import released
+from tests.system.releases import PREVIOUS, released
 
 pytestmark = pytest.mark.slow
 
@@ -23,7 +23,7 @@ def bundled_writes(node):
 
 @pytest.mark.parametrize("groups", [1, 3])
 def test_each_forwarded_write_is_applied_once_throughout_an_upgrade(start, tmp_path, groups):
-    nodes = cluster(released("0.12.0", start, tmp_path), 3, "--on-follower", "forward")
+    nodes = cluster(released(PREVIOUS, start, tmp_path), 3, "--on-follower", "forward")
     counts = dict.fromkeys(KEYS, 0)
 
     def increment_at_each_node(key):

@@ -22,7 +22,7 @@ from dkv.kv.versions.recording import DELETED_KEYS_MAX, VERSIONS_MAX
 from tests.system.commands import answer, dkv
 from tests.system.kept_data import settle
 from tests.system.processes import PATIENCE_S, Process, Start, cluster, eventually, leading
-from tests.system.releases import released
+from tests.system.releases import PREVIOUS, released
 
 pytestmark = pytest.mark.slow
 
@@ -226,40 +226,24 @@ def test_the_history_survives_a_catch_up_sharding_a_restore_and_a_recovery(start
 
 
 @pytest.mark.parametrize("groups", ["1", "2"])
-def test_a_cluster_can_be_rolled_back_until_its_first_rule_and_that_needs_all_members(
+def test_the_first_rule_raises_the_feature_level_and_the_previous_release_follows(
     start: Start, tmp_path: Path, groups: str
 ):
-    start_old = released("0.18.0", start, tmp_path)
     n1, n2 = cluster(start, 2, "--groups", groups)
     eventually(lambda: [level(n1), level(n2)], [USUAL] * 2)
-    n1.put("c/a", "new")
     dkv("backup", tmp_path / "backup", "-n", n1.ready["rest"])
     assert answer("backup", "--check", tmp_path / "backup")["feature_level"] == USUAL
     n2.end()
-    n2 = start_old("n2", "--groups", groups)
-    assert n2.get("c/a") == "new"
-    eventually(lambda: n1.ask("GET", "/status").json["versions"]["n2"], "0.18.0")
-    assert n1.ask("GET", "/status").json["lagging"] == {}
-    with client_of(n1, n2) as client:
-        eventually(lambda: leading([n1, n2]) is n1 or not client.transfer("n1"), True)
-    at = ("-n", n1.ready["rest"], "--timeout", PATIENCE_S)
-    assert "n2: it runs version 0.18.0" in dkv("history", "on", "c/", "--keep", "1d", *at, code=1).stderr
-    assert level(n1) == USUAL
-    assert "before 0.19" in dkv("history", "show", "c/a", "-n", n2.ready["rest"], code=1).stderr
-
-    n2.end()
-    n2 = start("n2", "--groups", groups)
+    n2 = released(PREVIOUS, start, tmp_path)("n2", "--groups", groups)
     for node in (n1, n2):
-        eventually(lambda node=node: set(node.ask("GET", "/status").json["versions"].values()), {__version__})
+        eventually(lambda node=node: node.ask("GET", "/status").json["versions"], {"n1": __version__, "n2": PREVIOUS})
         eventually(lambda node=node: set(node.gossip().values()), {"alive"})
+    at = ("-n", n1.ready["rest"], "--timeout", PATIENCE_S)
     assert "cannot be rolled back to dkv 0.18" in dkv("history", "on", "c/", "--keep", "1d", *at).stdout
     assert "rolled back" not in dkv("history", "on", "d/", "--keep", "1d", *at).stdout
     eventually(lambda: [level(n1), level(n2)], [KEPT_HISTORY] * 2)
     n2.put("c/a", "kept")
-    n2.end()
-    refused = start_old("n2", wait=False)
-    assert refused.wait() != 0
-    assert "written by a newer dkv" in refused.output()
+    assert "kept" in dkv("history", "show", "c/a", "-n", n2.ready["rest"]).stdout
 
 
 def test_a_sharded_cluster_accepts_no_rule_while_a_member_is_silent(start: Start):

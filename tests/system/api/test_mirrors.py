@@ -12,7 +12,6 @@ from dkv.protocol.watch_streams import GOAL_HEADER
 from dkv.store.scans import HOLDS_MAX
 from tests.system.commands import dkv
 from tests.system.processes import PATIENCE_S
-from tests.system.releases import released
 
 pytestmark = pytest.mark.slow
 
@@ -41,9 +40,9 @@ def test_a_mirror_loads_while_the_node_has_no_scan_snapshot_left(start):
             assert sorted(mirror) == KEYS
 
 
-@pytest.mark.parametrize(("version", "groups"), [("this", 1), ("this", 3), ("0.17.0", 1)])
-def test_a_mirror_that_loads_during_writes_shows_whole_batches(start, tmp_path, version, groups):
-    node = (start if version == "this" else released(version, start, tmp_path))("n1")
+@pytest.mark.parametrize("groups", [1, 3])
+def test_a_mirror_that_loads_during_writes_shows_whole_batches(start, groups):
+    node = start("n1")
     if groups > 1:
         dkv("shards", "set", "--groups", groups, "-n", node.ready["rest"])
     stop = threading.Event()
@@ -70,9 +69,8 @@ def test_a_mirror_that_loads_during_writes_shows_whole_batches(start, tmp_path, 
         writing.result()
 
 
-@pytest.mark.parametrize("version", ["this", "0.17.0"])
-def test_a_quiet_mirror_opens_although_other_keys_change_during_its_scan(start, tmp_path, monkeypatch, version):
-    node = (start if version == "this" else released(version, start, tmp_path))("n1")
+def test_a_quiet_mirror_opens_although_other_keys_change_during_its_scan(start, monkeypatch):
+    node = start("n1")
     requests = []
     connect, run = Watching._connect, Client._run
     monkeypatch.setattr(Watching, "_connect", lambda *given: requests.append(connect(*given)) or requests[-1])

@@ -18,7 +18,7 @@ from dkv.kv.features import USUAL
 from dkv.kv.idempotency import IDS_MAX
 from tests.system import kept_data
 from tests.system.processes import PATIENCE_S, Process, Start, cluster, eventually
-from tests.system.releases import released
+from tests.system.releases import PREVIOUS, released
 
 pytestmark = pytest.mark.slow
 BATCH = 1000
@@ -124,10 +124,10 @@ def test_writes_across_groups_are_never_applied_twice_after_the_request_id_table
 
 @pytest.mark.parametrize(("groups", "atomic"), [(1, True), (2, True), (2, False)])
 @pytest.mark.parametrize("arrives", [True, False], ids=["reply lost", "request lost"])
-def test_a_write_retried_across_the_upgrade_from_0_7_takes_effect_once(
+def test_a_write_retried_across_an_upgrade_takes_effect_once(
     start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, groups: int, atomic: bool, arrives: bool
 ) -> None:
-    nodes = cluster(released("0.7.0.dev0", start, tmp_path), 1)
+    nodes = cluster(released(PREVIOUS, start, tmp_path), 1)
     keys = [f"k/{number}" for number in range(12)]
 
     def upgrade() -> None:

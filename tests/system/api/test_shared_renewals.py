@@ -7,7 +7,7 @@ import pytest
 
 from dkv.client import AsyncClient, Client
 from tests.system.processes import PATIENCE_S, cluster, eventually, leading
-from tests.system.releases import released
+from tests.system.releases import PREVIOUS, released
 
 pytestmark = pytest.mark.slow
 
@@ -58,7 +58,7 @@ def test_the_renewals_of_many_clients_share_log_entries(start, monkeypatch, on_f
 
 
 def test_nodes_of_the_last_release_serve_renewals_that_allow_a_delay(start, monkeypatch, tmp_path):
-    (node,) = cluster(released("0.18.0", start, tmp_path), 1)
+    (node,) = cluster(released(PREVIOUS, start, tmp_path), 1)
     indexes = record_renewals(monkeypatch)
     asyncio.run(hold_until(node.ready["rest"], lambda: len(indexes) >= CLIENTS))
 

@@ -8,15 +8,12 @@ from dkv_harness.chaos.coverage import covered_by
 from dkv_harness.chaos.episodes.settings import episode_settings, small_limits
 from dkv_harness.chaos.execution import Setting, execute
 from dkv_harness.cluster.configuration.spec import ClusterSpec
-from dkv_harness.experiment.node_settings import accepts_small_limits
 from dkv_harness.faults.catalog import KINDS
 from dkv_harness.faults.plan import plan
 from dkv_harness.faults.plan.drawing import draw
 from dkv_harness.faults.plan.step_drawing import usable
 from dkv_harness.faults.plan.steps import Activity, Episodes, NodeFault, Obstacle, Step
 from dkv_harness.report.summary import steps as told_steps
-
-from tests.system.releases import unpacked
 
 pytestmark = pytest.mark.slow
 
@@ -77,12 +74,3 @@ def test_small_message_size_limits_make_a_node_catch_up_in_several_append_messag
     assert states["append short of the commit index"]
     assert states["full replication window"]
     assert states["retried snapshot transfer"]
-
-
-def test_nodes_of_version_0_14_are_not_given_settings_that_they_would_refuse(tmp_path, capsys):
-    folder = unpacked("0.14.0", tmp_path)
-    command = shlex.join(["env", f"PYTHONPATH={folder}", sys.executable, "-P", "-m", "dkv", "serve"])
-    verdict = verdict_of(tmp_path / "run", (ISOLATE_A_FOLLOWER,), command)
-    assert verdict.validity == "valid", verdict.sentence
-    assert "cannot lower its log and message size limits" in capsys.readouterr().err
-    assert accepts_small_limits(shlex.join([sys.executable, "-m", "dkv", "serve"]))

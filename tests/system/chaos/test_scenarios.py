@@ -10,7 +10,7 @@ import pytest
 import dkv
 from dkv.kv.features import USUAL
 from tests.harness.command import Harness
-from tests.system.releases import archive
+from tests.system.releases import PREVIOUS, archive
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -27,20 +27,20 @@ def valid(path: Path, *arguments: str) -> dict[str, Any]:
 
 
 def test_clients_do_not_notice_an_upgrade_from_the_released_version(tmp_path: Path) -> None:
-    checks = valid(tmp_path / "run", "upgrade", "--from", str(archive("0.1.0", tmp_path)))
+    checks = valid(tmp_path / "run", "upgrade", "--from", str(archive(PREVIOUS, tmp_path)))
     assert {"linearizability", "no client saw an error", "progress", "equal digests"} <= checks.keys()
-    assert checks["feature level"]["before"] == {"version": "0.1.0", "feature_level": 1}
+    assert checks["feature level"]["before"] == {"version": PREVIOUS, "feature_level": USUAL}
     assert checks["feature level"]["after"]["version"] == dkv.__version__
-    assert checks["feature level"]["after"]["feature_level"] > 1
+    assert checks["feature level"]["after"]["feature_level"] == USUAL
     first, second, _ = checks["every step worked"]["steps"]
     assert "a follower" in first
     assert "a follower" in second
 
 
-def test_a_cluster_with_tokens_is_upgraded_from_0_5_and_sharded_without_client_errors(tmp_path: Path) -> None:
-    older = archive("0.5.0.dev0", tmp_path)
+def test_a_cluster_with_tokens_is_upgraded_and_sharded_without_client_errors(tmp_path: Path) -> None:
+    older = archive(PREVIOUS, tmp_path)
     checks = valid(tmp_path / "run", "upgrade", "--from", str(older), "--groups", "3", "--tokens")
-    assert [checks["feature level"][when]["feature_level"] for when in ("before", "after")] == [2, USUAL]
+    assert [checks["feature level"][when]["feature_level"] for when in ("before", "after")] == [USUAL, USUAL]
     assert "no client saw an error" in checks
 
 

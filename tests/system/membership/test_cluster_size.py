@@ -7,7 +7,7 @@ import pytest
 from dkv_harness.cluster.startup import NODE_COMMAND
 
 from tests.system.processes import cluster, eventually
-from tests.system.releases import released
+from tests.system.releases import PREVIOUS, released
 
 pytestmark = pytest.mark.slow
 
@@ -42,7 +42,7 @@ def test_a_replacement_node_becomes_ready_before_the_dead_node_is_removed(start,
 def test_all_nodes_running_the_previous_release_can_be_replaced_one_by_one(start, tmp_path):
     (tmp_path / "dkv.toml").write_text("[autopilot]\nremove_surplus_after_s = 2\n")
     flags = (*SIZE, "--config", str(tmp_path / "dkv.toml"))
-    nodes = cluster(released("0.15.0", start, tmp_path), 3, *flags)
+    nodes = cluster(released(PREVIOUS, start, tmp_path), 3, *flags)
     for name in ("n4", "n5", "n6"):
         nodes.pop(0).end(signal.SIGKILL)
         nodes[0].put("last", name)

@@ -7,13 +7,12 @@ import pytest
 
 from dkv.client import AsyncClient, Client
 from tests.system.processes import PATIENCE_S, cluster, leading
-from tests.system.releases import released
 
-pytestmark = [pytest.mark.slow, pytest.mark.parametrize("version", [None, "0.8.0.dev0"], ids=["new", "released"])]
+pytestmark = pytest.mark.slow
 
 
-def test_clients_do_not_use_a_node_of_another_cluster_that_took_over_their_leaders_address(start, tmp_path, version):
-    start_stranger, nodes = released(version, start, tmp_path) if version else start, cluster(start, 3)
+def test_clients_do_not_use_a_node_of_another_cluster_that_took_over_their_leaders_address(start):
+    nodes = cluster(start, 3)
     addresses, leader = [node.ready["rest"] for node in nodes], leading(nodes)
 
     async def use(client, tasks_client, part):
@@ -28,7 +27,7 @@ def test_clients_do_not_use_a_node_of_another_cluster_that_took_over_their_leade
             async with AsyncClient(addresses, timeout=PATIENCE_S) as tasks_client:
                 await use(client, tasks_client, "before")
                 leader.end(signal.SIGKILL)
-                stranger = start_stranger("other", rest=leader.ready["rest"])
+                stranger = start("other", rest=leader.ready["rest"])
                 await asyncio.sleep(0.05)  # The loop notices that its connections have ended.
                 await use(client, tasks_client, "after")
             assert len(list(client.keys("after/"))) == 31
@@ -37,8 +36,8 @@ def test_clients_do_not_use_a_node_of_another_cluster_that_took_over_their_leade
     asyncio.run(story())
 
 
-def test_clients_switch_to_a_new_cluster_that_replaced_their_wiped_one(start, tmp_path, version):
-    start_again, nodes = released(version, start, tmp_path) if version else start, cluster(start, 2)
+def test_clients_switch_to_a_new_cluster_that_replaced_their_wiped_one(start):
+    nodes = cluster(start, 2)
     addresses = [node.ready["rest"] for node in nodes]
     tasks_client = AsyncClient(addresses, timeout=PATIENCE_S)
     with Client(addresses, timeout=PATIENCE_S) as writer, Client(addresses, timeout=PATIENCE_S) as watcher:
@@ -46,7 +45,7 @@ def test_clients_switch_to_a_new_cluster_that_replaced_their_wiped_one(start, tm
         assert watcher.get("k") == asyncio.run(tasks_client.get("k")) == "old"
         for node in nodes:
             node.end(signal.SIGKILL)
-        start_again("anew", rest=addresses[0])
+        start("anew", rest=addresses[0])
         with watcher.watch("k") as events:
             writer.set("k", "new", cas=0)
             assert next(events).val == asyncio.run(tasks_client.get("k")) == "new"

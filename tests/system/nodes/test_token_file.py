@@ -10,7 +10,7 @@ import pytest
 from dkv.node.root_tokens import LIMITED_FILE
 from dkv.protocol.auth import hash_of, new_root_token
 from tests.system.processes import PATIENCE_S, cluster, eventually, leading, with_root_token
-from tests.system.releases import released
+from tests.system.releases import PREVIOUS, released
 
 pytestmark = pytest.mark.slow
 
@@ -175,7 +175,7 @@ def test_a_node_of_the_previous_release_accepts_a_new_token_and_this_versions_fi
     file.write_text(ada)
     eventually((tmp_path / "n1" / LIMITED_FILE).exists, True)
     node.end()
-    node = released("0.18.0", start, tmp_path)("n1", "--token-file", str(file))
+    node = released(PREVIOUS, start, tmp_path)("n1", "--token-file", str(file))
     eventually(lambda: ask_with(shop, node, "PUT", "/v1/kv/shop/a", "1"), 200)
     node.headers["Authorization"] = f"Bearer {ada}"
     assert "token_not_root" not in troubles(node)

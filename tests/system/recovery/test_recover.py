@@ -14,7 +14,6 @@ from tests.pki import Pki
 from tests.system.commands import answer, dkv
 from tests.system.kept_data import KEPT, found, take, unpack
 from tests.system.processes import PATIENCE_S, Process, eventually
-from tests.system.releases import released
 
 pytestmark = pytest.mark.slow
 
@@ -145,12 +144,9 @@ def test_a_copy_of_a_single_node_is_not_recovered_while_that_node_runs(start, tm
     assert recover(tmp_path / "copy")["keys"] == 1
 
 
-def test_an_old_log_that_has_lost_its_state_row_and_never_had_a_checkpoint_is_restored(start, tmp_path):
-    start_old = released("0.5.0.dev0", start, tmp_path)
-    for key in ("first-term", "second-term"):
-        node = start_old("n1")
-        node.put(key, "1")
-        node.end(signal.SIGKILL)
+def test_an_old_log_that_has_lost_its_state_row_and_never_had_a_checkpoint_is_restored(tmp_path):
+    """The archive has the directory of a 0.5 node that took one key in each of two terms, and was killed in both."""
+    unpack(Path(__file__).with_name("log-of-0.5.tar.xz"), tmp_path)
     assert not list((tmp_path / "n1").glob("checkpoint-*"))
     with closing(sqlite3.connect(tmp_path / "n1" / "log.db", isolation_level=None)) as database:
         database.execute("UPDATE groups SET crc = crc + 1")

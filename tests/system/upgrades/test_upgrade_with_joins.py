@@ -4,16 +4,15 @@ import pytest
 
 from dkv.client import Client
 from tests.system.processes import PATIENCE_S, cluster, eventually, leading
-from tests.system.releases import released
+from tests.system.releases import PREVIOUS, released
 
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("version", ["0.13.0", "0.14.0"])
 @pytest.mark.parametrize(("groups", "leader"), [(1, "n1"), (2, "n2")])
-def test_a_rolling_upgrade_with_a_join_and_a_leave_loses_no_write(start, tmp_path, groups, leader, version):
+def test_a_rolling_upgrade_with_a_join_and_a_leave_loses_no_write(start, tmp_path, groups, leader):
     """n1 is upgraded first. The joiner has the version that the leader does not have."""
-    start_old = released(version, start, tmp_path)
+    start_old = released(PREVIOUS, start, tmp_path)
     nodes = {node.name: node for node in cluster(start_old, 3)}
     written = {}
 
