@@ -79,7 +79,11 @@ def working() -> Iterator[StatusLine]:
         line.say("")
 
 
-@client_command("backup", timeout_help="The timeout of the whole backup, such as 10m. By default there is none.")
+@client_command(
+    "backup",
+    offline_flag="check",
+    timeout_help="The timeout of the whole backup, such as 10m. By default there is none.",
+)
 @click.argument("file", type=click.Path(dir_okay=False, readable=False, allow_dash=True))
 @click.option("--check", is_flag=True, help="Only verify FILE, without contacting a node.")
 @click.option(

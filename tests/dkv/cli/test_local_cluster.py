@@ -11,7 +11,7 @@ from click.testing import CliRunner
 from dkv_harness.cluster.configuration import ports, roster
 from dkv_harness.cluster.configuration.rundir import RunDir
 
-from dkv.cli import cluster, commands, local_cluster
+from dkv.cli import backup, cluster, commands, local_cluster
 from dkv.errors import Unreachable
 
 OWN = ["127.0.0.1:30001", "127.0.0.1:30002", "127.0.0.1:30003"]
@@ -118,6 +118,13 @@ def test_the_cli_does_not_turn_from_the_folders_cluster_to_another_testbed(run_d
     assert "belongs to another testbed cluster" in refused.stderr
     assert reached("-n", commands.DEFAULT_NODES) == DEFAULT
     assert reached(DKV_NODES=commands.DEFAULT_NODES) == DEFAULT
+
+
+def test_a_backup_is_checked_beside_a_stopped_cluster_and_another_testbed(run_dir, other_testbed, tmp_path):
+    stop(run_dir)
+    (tmp_path / "file").write_bytes(b"no backup")
+    assert "cannot be restored" in CliRunner().invoke(backup._backup, ["--check", "file"]).stderr
+    assert "belongs to another testbed cluster" in CliRunner().invoke(backup._backup, ["file"]).stderr
 
 
 def test_a_testbed_at_the_default_address_is_used_if_it_is_the_folders_or_the_folder_has_none(run_dir, other_testbed):
