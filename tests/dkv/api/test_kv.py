@@ -382,6 +382,7 @@ async def test_a_delete_honours_a_cas_value_in_its_body(start_edge: Any) -> None
 @pytest.mark.parametrize("target", ["/v1/kv/a", "/v1/kv?prefix=a"])
 async def test_a_delete_refuses_an_unreadable_condition_and_ignores_other_bodies(start_edge: Any, target: str) -> None:
     conditions = [b"{cas: 1}", b"{'cas': 1}", b"x=y&cas=1", rb'"{\"cas\":1}"', b"%7B%22cas%22%3A1%7D"]
+    conditions += [b"%7Bcas%3A+1%7D", b"%7B%27cas%27%3A1%7D"]
     meaningless = [b"null", b"cascade=1", b"{id: 1}", b'{"note":"cas"}', b'{"x":1,"x":2}', b'{"id":7}', b"[" * 9000]
     async with start_edge() as edge:
         await edge.ask("PUT", "/v1/kv/a", "1")
