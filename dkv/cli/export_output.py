@@ -35,8 +35,11 @@ def export_output() -> Iterator[Callable[[bytes], None]]:
     def write(lines: bytes) -> None:
         nonlocal held_back
         for piece in _pieces(lines):
-            write_bytes(held_back + piece.removesuffix(LINE_END))
+            data = held_back + piece.removesuffix(LINE_END)
+            write_bytes(data[:PIPE_BUF])
             held_back = LINE_END
+            if rest := data[PIPE_BUF:]:  # Of one long write, a full pipe could take just the end of the line before.
+                write_bytes(rest)
 
     def mark() -> None:
         if held_back:

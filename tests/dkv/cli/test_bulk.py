@@ -101,7 +101,7 @@ def test_an_export_that_is_killed_after_any_write_is_refused(node: Any, monkeypa
     monkeypatch.setattr(export_output, "write_bytes", writes.append)
     assert run("export", "-n", node.address).exit_code == 0
     assert [json.loads(line) for line in b"".join(writes).splitlines()] == items
-    assert sum(len(each) > select.PIPE_BUF for each in writes) == 1
+    assert all(len(each) <= select.PIPE_BUF for each in writes if b"\n" in each)
     for count in range(1, len(writes)):
         replaced = run("import", "--replace", "a", "-n", node.address, input=b"".join(writes[:count]))
         assert replaced.exit_code == 1
