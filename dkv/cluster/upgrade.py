@@ -6,6 +6,9 @@ since it may come back with any version.
 
 Once the level is raised, older versions are locked out. They are not admitted to the cluster, and each node raises the
 format number of its log, so that they cannot open it.
+
+Nodes work together with those of the previous release only (``OLDEST_PEER``). The leader admits no older node, and a
+node does not start beside an older member. A running node never stops for one, or a single old node could end them all.
 """
 
 from __future__ import annotations
@@ -13,11 +16,15 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Protocol
 
+import dkv
 from dkv.cluster.discovery import Sighting
 from dkv.directory import name_in
-from dkv.errors import MembershipRefused
+from dkv.errors import MembershipRefused, StartupError
 from dkv.kv import features
 from dkv.raft.contracts import DiskFull, NodeId
+
+OLDEST_PEER = "0.19"
+"""The oldest version whose nodes may be in one cluster with this version."""
 
 RETRY_TURNS = 1000
 """The delay before retrying an upgrade of the log's file format that failed on a full disk.
@@ -47,11 +54,31 @@ def lagging(
 
 def check_version(name: str, version: str, level: int) -> None:
     """Raise ``MembershipRefused`` unless a node of ``version`` may join a cluster of feature level ``level``."""
+    if _is_too_old(version):
+        raise MembershipRefused(
+            f"{name} runs dkv {version[:40]}, and this cluster admits only {OLDEST_PEER} or later. Nothing was "
+            f"changed; upgrade {name} to {OLDEST_PEER}, or start it with the version that the members run."
+        )
     if features.spoken_by(version) < level:
         raise MembershipRefused(
             f"{name} runs dkv {version[:40]}, which is too old for this cluster's data (feature level {level}). "
             "Nothing was changed; start it with the version that the members run."
         )
+
+
+def check_peers(peers: Iterable[Sighting]) -> None:
+    """Raise ``StartupError`` if one of the starting node's ``peers`` is alive and runs a version that is too old."""
+    for peer in peers:
+        if peer.is_alive and _is_too_old(peer.version):
+            raise StartupError(
+                f"{peer.member.name} runs dkv {peer.version[:40]}, and dkv {dkv.__version__} works only with "
+                f"{OLDEST_PEER} or later. No data is lost. Upgrade every node to {OLDEST_PEER} first, and then to "
+                f"{dkv.__version__}."
+            )
+
+
+def _is_too_old(version: str) -> bool:
+    return features.numbers_of(version) < features.numbers_of(OLDEST_PEER)
 
 
 class Machine(Protocol):

@@ -74,18 +74,16 @@ Nodes announce their version in gossip and when they join, so this table gives t
 _VERSION: Final = re.compile(r"(\d{1,6})\.(\d{1,6})")
 
 
-def spoken_by(version: str) -> int:
-    """Return the highest feature level that a node with this dkv version supports.
-
-    A version that cannot be parsed is assumed to support only the first level.
-    """
+def numbers_of(version: str) -> tuple[int, int]:
+    """Return the major and minor number of a dkv version. A version that cannot be parsed counts as 0.0."""
     match = _VERSION.match(version)
-    if match is not None:
-        numbers = int(match[1]), int(match[2])
-        for since, level in _SPOKEN_SINCE:
-            if numbers >= since:
-                return level
-    return FIRST
+    return (0, 0) if match is None else (int(match[1]), int(match[2]))
+
+
+def spoken_by(version: str) -> int:
+    """Return the highest feature level that a node with this dkv version supports."""
+    numbers = numbers_of(version)
+    return next((level for since, level in _SPOKEN_SINCE if numbers >= since), FIRST)
 
 
 def first_version(level: int) -> str:

@@ -23,6 +23,7 @@ import dkv
 from dkv.cluster.discovery import Gossip, Sighting, sightings
 from dkv.cluster.identity import Identity
 from dkv.cluster.member_queries import Call, current_nodes
+from dkv.cluster.upgrade import check_peers
 from dkv.directory import JoinAnswer, JoinRequest, MemberInfo
 from dkv.errors import DkvError, MembershipRefused, Outcome, StartupError
 from dkv.gossip.agent.views import MemberView
@@ -216,6 +217,7 @@ class Joiner:
         refuser: tuple[str, ...] = ()
         while True:
             found = search(self._gossip.members(), self._me.name, self._targets)
+            check_peers(seen for seen in sightings(self._gossip.members()) if seen.member.rest in found.rest)
             problem = found.problem
             for target in found.rest or refuser:
                 try:
@@ -305,8 +307,7 @@ class Joiner:
         """If this node is still a member but its Raft address has changed, report the new address with a join request.
 
         Nothing is sent if the address is unchanged, because the peers then connect by themselves. Normally gossip
-        spreads a new address sooner than this request. The request is needed if gossip is blocked, or if the leader
-        runs dkv 0.1.
+        spreads a new address sooner than this request. The request is needed if gossip is blocked.
         """
         me = self._me
         has_moved = any(

@@ -55,7 +55,11 @@ def unpacked(version: str, directory: Path) -> Path:
 
 def released(version: str, start: Start, directory: Path) -> Start:
     """Starts nodes of that version."""
-    folder = unpacked(version, directory)
+    return starting_from(unpacked(version, directory), start)
+
+
+def starting_from(folder: Path, start: Start) -> Start:
+    """Starts nodes of the package ``dkv`` in ``folder``."""
 
     def begin(name: str, *flags: str, **more: Any) -> Process:
         with pytest.MonkeyPatch.context() as patch:

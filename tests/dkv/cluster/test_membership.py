@@ -458,7 +458,7 @@ async def test_the_cluster_enables_new_features_only_when_no_member_runs_an_olde
 ) -> None:
     machine = cluster.replica.machine
     assert machine.feature_level == features.USUAL  # n1 was alone, and the others came with this version
-    with pytest.raises(MembershipRefused, match=r"n4 runs dkv 0\.1\.0, which is too old"):
+    with pytest.raises(MembershipRefused, match=r"n4 runs dkv 0\.1\.0, and this cluster admits only"):
         await cluster.join(N4, version="0.1.0")
     machine.feature_level = features.FIRST
     cluster.gossip.see(N3, version="0.1.0")

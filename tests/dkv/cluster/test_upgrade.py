@@ -4,12 +4,13 @@ import pytest
 
 import dkv
 from dkv.cluster.discovery import Sighting
-from dkv.cluster.upgrade import RETRY_TURNS, FileFormat, check_version, lagging
+from dkv.cluster.upgrade import OLDEST_PEER, RETRY_TURNS, FileFormat, check_version, lagging
 from dkv.directory import MemberInfo
 from dkv.errors import MembershipRefused
 from dkv.gossip.wire.internal_queries import Status
 from dkv.kv import features
 from dkv.raft.contracts import DiskFull
+from tests.system.releases import PREVIOUS
 
 
 def seen(name, version=dkv.__version__, status=Status.ALIVE):
@@ -64,11 +65,18 @@ def test_members_with_an_old_or_unknown_version_are_reported_as_blocking_a_featu
     assert lagging(MEMBERS[0], MEMBERS, others) == why
 
 
-def test_a_node_too_old_for_the_clusters_feature_level_cannot_join():
-    check_version("n4", "0.1.0", features.FIRST)
+@pytest.mark.parametrize("version", ["0.18.0", "0.9.0.dev0", ""])
+def test_a_node_older_than_the_previous_release_cannot_join(version):
+    with pytest.raises(MembershipRefused, match=f"upgrade n4 to {OLDEST_PEER}"):
+        check_version("n4", version, features.FIRST)
+
+
+def test_a_node_of_the_previous_release_can_join_unless_it_lacks_the_clusters_feature_level():
+    assert features.numbers_of(PREVIOUS) == features.numbers_of(OLDEST_PEER)
+    check_version("n4", PREVIOUS, features.USUAL)
     check_version("n4", dkv.__version__, features.LATEST)
-    with pytest.raises(MembershipRefused, match=r"n4 runs dkv 0\.1\.0, which is too old"):
-        check_version("n4", "0.1.0", features.LATEST)
+    with pytest.raises(MembershipRefused, match="too old for this cluster's data"):
+        check_version("n4", PREVIOUS, features.LATEST + 1)
 
 
 class Machine:

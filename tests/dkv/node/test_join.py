@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
+import dkv
 from dkv.cluster import identity as identities
 from dkv.cluster.discovery import tags_of
 from dkv.cluster.identity import Identity
@@ -51,7 +52,7 @@ class Seen:
     def members(self) -> list[MemberView]:
         infos = [MemberInfo(f"m{at}.0000000a", f"m{at}", rest, "127.0.0.1:9") for at, rest in enumerate(self.rest)]
         place = GossipAddress("127.0.0.1", 40009)
-        return [MemberView(info.name, place, tags_of(info, "0", "c1"), Status.ALIVE, 0.0) for info in infos]
+        return [MemberView(info.name, place, tags_of(info, dkv.__version__, "c1"), Status.ALIVE, 0.0) for info in infos]
 
     def force_leave(self, name: str) -> None:
         raise AssertionError("nobody asked for it")
