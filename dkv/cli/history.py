@@ -10,7 +10,7 @@ import msgspec
 
 from dkv.cli.change_output import print_changes
 from dkv.cli.commands import Options, client_command, complain, print_json, print_line
-from dkv.cli.listings import needing_history, read_listing
+from dkv.cli.listings import read_listing
 from dkv.cli.moments import Moment, local_text
 from dkv.client.requests import changes
 from dkv.client.requests.arguments import TTL_S_MAX
@@ -101,7 +101,7 @@ def _on(options: Options, prefix: str, keep: float) -> None:
     Example:
       dkv history on config/ --keep 30d
     """
-    with options.changing() as client, needing_history():
+    with options.changing() as client:
         before = {rule.prefix: rule for rule in client.history_rules()}.get(prefix)
         kept = client._run(changes.keep(prefix, keep), None, options.change_timeout)
     if options.json:
@@ -145,7 +145,7 @@ def _off(options: Options, prefix: str) -> None:
     Example:
       dkv history off config/
     """
-    with options.changing() as client, needing_history():
+    with options.changing() as client:
         if prefix not in [rule.prefix for rule in client.history_rules()]:  # A retried stop would say so too.
             complain(f"No rule has exactly the prefix {prefix}. Nothing was changed; dkv history rules lists them.")
             raise click.exceptions.Exit(ClientExit.REFUSED)
@@ -163,7 +163,7 @@ def _rules(options: Options) -> None:
     Example:
       dkv history rules
     """
-    with options.client() as client, needing_history():
+    with options.client() as client:
         rules = client.history_rules()
     if not rules:
         options.say("No history is kept. To keep one: dkv history on PREFIX --keep 30d", rules)
@@ -186,6 +186,6 @@ def _purge(options: Options, key: str, is_prefix: bool) -> None:
       dkv history purge config/db-password
       dkv history purge config/ --prefix
     """
-    with options.changing() as client, needing_history():
+    with options.changing() as client:
         count = client.purge_history(key, prefix=is_prefix, timeout=options.change_timeout)
     options.say(f"ok, purged {counted(count, 'version')} of {_named(key, is_prefix)}", {"purged": count})

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import shlex
 import sys
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
@@ -17,7 +16,7 @@ from dkv.cli.past import Listed, Past, state_at
 from dkv.client.requests.changes import Listing
 from dkv.client.requests.scans import Item
 from dkv.client.sync import Client
-from dkv.errors import Compacted, RouteNotFound, UpgradePending
+from dkv.errors import Compacted
 from dkv.notation import counted, quoted
 from dkv.protocol.changes import ChangePage
 
@@ -30,17 +29,6 @@ NOTABLE_SHIFT: Final = timedelta(seconds=1)
 _ERASE_LINE: Final = "\r\x1b[K"
 
 
-@contextmanager
-def needing_history() -> Iterator[None]:
-    """Explain the error with which an older node answers the block's requests."""
-    try:
-        yield
-    except RouteNotFound:
-        text = "This node or its leader runs a dkv before 0.19, which keeps no history. Upgrade all nodes first."
-        raise UpgradePending(text, retryable=False) from None
-
-
-@needing_history()
 def read_listing(client: Client, listing: Listing) -> ChangePage:
     """Read all pages, and return the last. From the second page on, a terminal shows the progress."""
     shows_progress = sys.stderr is not None and sys.stderr.isatty()

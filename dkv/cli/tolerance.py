@@ -16,7 +16,7 @@ from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple
 
 from dkv.client.sync import Client
-from dkv.errors import DkvError, RouteNotFound
+from dkv.errors import DkvError
 from dkv.slots import HOME
 
 Link = tuple[str, str]
@@ -136,10 +136,6 @@ def ask_tolerance(client: Client) -> str:
     An error is returned as a message too, so that the command does not fail after it has printed its main output.
     """
     try:
-        nodes = client.nodes()
-        try:
-            return tolerance(nodes, client.shards(figures=True))
-        except RouteNotFound:  # Versions without sharding have one group.
-            return tolerance(nodes, {})
+        return tolerance(client.nodes(), client.shards(figures=True))
     except DkvError as error:
         return f"what the cluster can lose is not known: {error.message}"

@@ -24,7 +24,7 @@ from dkv.cluster.member_queries import Call, current_nodes
 from dkv.cluster.precedence import Nodes
 from dkv.cluster.readmission import Former, Group, Others, Readmission, Step
 from dkv.directory import MemberInfo
-from dkv.errors import DkvError, RouteNotFound, Timeout, UnknownOutcome, Unreachable
+from dkv.errors import DkvError, Timeout, UnknownOutcome, Unreachable
 from dkv.raft.storage.storage import marked_identity
 from dkv.runtime.clock import Clock
 from dkv.runtime.files import Files
@@ -153,8 +153,5 @@ class Mending:
     async def _groups(self, nodes: Nodes) -> list[Group]:
         if nodes.leader is None or not nodes.is_leaders:
             return []
-        try:
-            answer = await self._call(nodes.leader.rest, "GET", "/v1/shards?figures", None, self._clock.now() + CALL_S)
-        except RouteNotFound:  # The leader's version predates sharding.
-            return []
+        answer = await self._call(nodes.leader.rest, "GET", "/v1/shards?figures", None, self._clock.now() + CALL_S)
         return msgspec.convert(answer, _Shards).groups

@@ -17,8 +17,6 @@ from dkv.errors import WrongCluster
 
 HEADER: Final = "X-DKV-Cluster"
 STRICT_HEADER: Final = "X-DKV-Cluster-Strict"
-UNNAMED: Final = "unnamed"
-"""The placeholder cluster name for a node whose older dkv version sends no ``X-DKV-Cluster`` header."""
 
 _ORIGIN: Final = "; origin="
 
@@ -41,9 +39,7 @@ def differ(held: str, met: str) -> bool:
 
     The value "" comes from a node that is not in a cluster yet, and never counts as different.
     """
-    if held == met or not held or not met:
-        return False
-    return UNNAMED not in (held, met) or has_origin(held, met)
+    return held != met and "" not in (held, met)
 
 
 def refusal(held: str, met: str) -> WrongCluster:

@@ -20,14 +20,15 @@ number of seconds between two pings.
 """
 
 MORE_HEADER: Final = "X-DKV-More"
-"""In a reply, ``1`` says that events have the field ``more`` unless they end their revision. In a request it asks for
-that even if the events are relayed from another node.
+"""In a reply, ``1`` says that events have the field ``more`` unless they end their revision.
+
+A request may carry it too, which has no effect.
 """
 
 GOAL_HEADER: Final = "X-DKV-Goal"
 """A request header with a token. The node sends a heartbeat as soon as the watch has had all changes up to that token.
 
-A mirror waits for that before it shows its keys. Nodes before 0.18 ignore the header, and send their usual heartbeats.
+A mirror waits for that before it shows its keys.
 """
 
 PING: Final = b":"

@@ -13,7 +13,7 @@ from collections.abc import AsyncGenerator
 from contextlib import ExitStack, closing
 from typing import Final
 
-from dkv.api.exchange import AUTHORIZATION, CLUSTER, CLUSTER_STRICT, FORWARDED_BY, FORWARDED_FOR, MORE, Exchange
+from dkv.api.exchange import AUTHORIZATION, CLUSTER, CLUSTER_STRICT, FORWARDED_BY, FORWARDED_FOR, Exchange
 from dkv.api.forwarding.peer_calls import Egress
 from dkv.client.requests.protocol import Reply, Request
 from dkv.client.transport.dialling import not_connected
@@ -40,16 +40,12 @@ _ID: Final = b"id: "
 
 
 class Relay:
-    """A watch that this node, named ``me``, opens at the node ``source``, with the access token of ``exchange``.
-
-    If it ``needs_more``, it takes no events from a node that does not mark the ends of batches.
-    """
+    """A watch that this node, named ``me``, opens at the node ``source``, with the access token of ``exchange``."""
 
     def __init__(self, egress: Egress, source: LeaderHint, target: str, exchange: Exchange, me: str) -> None:
         self._egress = egress
         self._source = source
         self._target = target
-        self.needs_more = exchange.headers.get(MORE) == "1"
         self._headers: dict[str, str] = {  # A stream writes Latin-1, so these are the caller's bytes.
             name: text.encode("utf-8", "surrogateescape").decode("latin-1")
             for name in (AUTHORIZATION, CLUSTER, CLUSTER_STRICT)
@@ -65,7 +61,7 @@ class Relay:
             with ExitStack() as streams:
                 async with asyncio.timeout(SILENCE_S):
                     stream, head = await self._open(streams)
-                objection = self._objection_to(head)
+                objection = "" if head.status == 200 else f"it answered with status {head.status}"
                 why = objection or "it ended the stream"
                 partial = b""
                 while not objection and (data := await _read(stream)):
@@ -78,14 +74,6 @@ class Relay:
             f"Only {self._source.id} still has the changes after this watch's last event, and fetching them from it "
             f"failed ({why}). Nothing is lost yet; reconnect with the id of the last event."
         )
-
-    def _objection_to(self, head: Reply) -> str:
-        """Why the events after this head cannot be relayed, or "" if they can."""
-        if head.status != 200:
-            return f"it answered with status {head.status}"
-        if self.needs_more and head.headers.get(MORE.lower()) != "1":
-            return "it is older than 0.17, and does not mark the ends of batches"
-        return ""
 
     async def _open(self, streams: ExitStack) -> tuple[Stream, Reply]:
         """Return the stream from the other node, and its head. ``streams`` closes it."""

@@ -174,7 +174,7 @@ HEADERS: Final[Mapping[str, tuple[Json, str]]] = {
     "X-DKV-Min-Index": (_REVISION, "Read a state that is at least this new."),
     "X-DKV-More": (
         {"type": "string", "examples": ["1"]},
-        "With 1, a watch requires the ends of batches, even in changes that are relayed from another node.",
+        "Has no effect, since every watch marks the ends of batches.",
     ),
     "X-DKV-Ping": (
         {"type": "string", "examples": ["1"]},

@@ -4,8 +4,8 @@ Addresses are reused, so a *foreign node*, which belongs to another cluster, may
 Invariant: no foreign node serves the client.
 
 - Each request names the client's cluster, and a foreign node refuses it (``dkv.protocol.cluster_header``).
-- Nodes before 0.9 do not refuse. So the client drops a foreign node's answer to a read. It sends a write only on a
-  connection whose node has already named its cluster. On a new connection it first asks for that name with a *ping*.
+- A server that is not dkv does not refuse. So the client sends a write only on a connection whose node has already
+  named its cluster. On a new connection it first asks for that name with a *ping*.
 - The client moves to another cluster only if its own was wiped, and a new one was created at the same addresses.
   ``WipeCheck`` decides that.
 """
@@ -21,21 +21,14 @@ from dkv.errors import Busy, WrongCluster
 from dkv.protocol import cluster_header
 
 PING_PATH: Final = "/?ping"
-"""The path of a harmless request by which the client learns which cluster a new connection leads to.
-
-Nodes before 0.9 refuse the request, but their reply still names their cluster. ``/livez`` is not used, because a node
-before 0.18 would move the connection to its slower HTTP handler.
-"""
+"""The path of a harmless request by which the client learns which cluster a new connection leads to."""
 
 HEADER: Final = cluster_header.HEADER.lower()
 
 
 def label_in(headers: Mapping[str, str]) -> str:
-    """Return the cluster that a reply names in ``X-DKV-Cluster``.
-
-    The result is "" if the node is in no cluster yet, and ``UNNAMED`` if the node's version does not send the header.
-    """
-    return headers.get(HEADER) or (cluster_header.UNNAMED if headers.get("x-dkv-term", "0") != "0" else "")
+    """Return the cluster that a reply names in ``X-DKV-Cluster``, or "" if the node is in no cluster yet."""
+    return headers.get(HEADER, "")
 
 
 def may_carry(send: Send, headers: Mapping[str, str]) -> bool:
@@ -43,10 +36,7 @@ def may_carry(send: Send, headers: Mapping[str, str]) -> bool:
 
     ``headers`` are those of the last reply on that connection, which name the node's cluster.
     """
-    if not send.cluster or headers.get(HEADER) == send.cluster:
-        return True
-    label = label_in(headers)
-    return label != "" and not cluster_header.differ(send.cluster, label)
+    return not send.cluster or headers.get(HEADER) == send.cluster
 
 
 def credentials_of(request: Request) -> dict[str, str]:

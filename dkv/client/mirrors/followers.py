@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 FRESH_S = 4.0
 """How long a mirror that has older keys, from its cache, fallback or parent process, waits for the cluster's.
 
-The manual promises 5 s. A load may take 3 s at a node of 0.17, which tells its position only with a heartbeat.
+The manual promises 5 s.
 """
 
 RECENT_S = 5.0

@@ -88,8 +88,8 @@ class Send(msgspec.Struct, frozen=True):
     """Whether the request only asks about the cluster (``probes.probe_of``). The pools keep its connection apart.
 
     A probe never takes a connection that calls use. Probes are sent when a node is slow, and one that times out closes
-    its connection. And a node before 0.18 serves a connection more slowly for good once it has carried a probe. A call
-    may take over a probe's connection if the probe's reply offered pipelining, which such a node does not do.
+    its connection. A call may take over a probe's connection if the probe's reply offered pipelining, which shows that
+    the connection is still with the node's fast HTTP handler.
     """
 
     def request_within(self, left_s: float) -> Request:

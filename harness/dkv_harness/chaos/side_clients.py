@@ -12,14 +12,13 @@ from functools import partial
 from dkv_harness.chaos.backups import BackupTaker
 from dkv_harness.chaos.flooding import Flooding
 from dkv_harness.chaos.idle_phase import IdlePhase
-from dkv_harness.chaos.liveness import Liveness
 from dkv_harness.chaos.renewals import Renewals
 from dkv_harness.chaos.shard_audit import ShardAudit
 from dkv_harness.checker.leases import Leases
 from dkv_harness.experiment.experiment import Experiment
 from dkv_harness.experiment.means import clocks_of
 from dkv_harness.experiment.target import Target
-from dkv_harness.faults.fault import UNTIL_SERVED, Fault
+from dkv_harness.faults.fault import Fault
 from dkv_harness.faults.kinds.shards import AddGroup
 from dkv_harness.faults.plan.plan import HISTORY_CHANGES, IDLE_FAULTS, ROUGH_EVERY, Plan
 from dkv_harness.faults.plan.workloads import COUNT, HISTORY, OWNERS, PIPELINE, REPLIES, SERVICE, WATCH
@@ -79,8 +78,6 @@ def side_clients(experiment: Experiment, *, backups: int, flood: str | None) -> 
         clients.append(Renewals(target.certificates, plan, clock))
     if target.backups and backups:
         clients.append(BackupTaker(target.backups, experiment.world, plan, backups, path, clock, owners))
-    if any(UNTIL_SERVED in fault.parameters for fault in plan.faults):
-        clients.append(Liveness(experiment))
     if target.shards and IDLE_FAULTS in plan.mix:
         clients.append(IdlePhase(target.shards, experiment))
     if target.shards and flood:

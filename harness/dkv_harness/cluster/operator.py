@@ -25,7 +25,7 @@ from dkv_harness.cluster import acts
 from dkv_harness.cluster.access import applications
 from dkv_harness.cluster.access.fault_ports import FaultPorts, rates_of
 from dkv_harness.cluster.access.links import Broken
-from dkv_harness.cluster.access.observe import cpu_share, state_of
+from dkv_harness.cluster.access.observe import state_of
 from dkv_harness.cluster.acts import Act
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.floods.flood import Flood
@@ -349,5 +349,5 @@ def slow_cpu_shares(nodes: Iterable[dict[str, Any]]) -> dict[str, float]:
     ``nodes`` are the supervisor's process records. Their field ``cpu_share`` is not suitable here, because it also
     includes the cluster's permanent CPU limit.
     """
-    shares = {node["name"]: node.get("slow_cpu_share", cpu_share(node)) for node in nodes}
+    shares = {node["name"]: node["slow_cpu_share"] for node in nodes}
     return {name: share for name, share in shares.items() if share < 1}

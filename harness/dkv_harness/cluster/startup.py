@@ -137,7 +137,6 @@ def prepare(run_dir: RunDir, spec: ClusterSpec, places: Places = lambda _: roste
         command = () if spec.node_command is None else words_of(spec.node_command)
         made = _startable(roster.with_command(made, command, NODE_COMMAND))
         made = replace(made, layout=made.layout.changed_by(spec.layout), **spec.switched_on())
-        made = replace(made, cpu=made.cpu or None)  # Without the field, older versions can open the directory.
         if spec.encrypted and known is None:
             run_dir.make_gossip_key()
         security.prepare(run_dir, made)

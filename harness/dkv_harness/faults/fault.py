@@ -58,10 +58,7 @@ FAILOVER_S = "failover_s"
 Any fault may have it. Its value is the time limit for that wait, in seconds from the fault's planned start.
 """
 UNTIL_SERVED = "until_served"
-"""The name of an optional fault parameter that extends the fault for a liveness check.
-
-The fault stays active until ``chaos.liveness`` has found out whether the unaffected nodes still serve requests.
-"""
+"""A fault parameter in the plans of dkv 0.13 and older. A replay ignores it."""
 
 
 Evidence = Callable[[], Awaitable[bool | None]]

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from itertools import count
 
-from dkv.client import AsyncClient, Delete, DkvError, Outcome, RouteNotFound, Set, UpgradePending
+from dkv.client import AsyncClient, Delete, DkvError, Outcome, Set, UpgradePending
 from dkv_harness.checker import versions
 from dkv_harness.checker.versions import NAME, Batch
 from dkv_harness.errors import Undecided
@@ -55,7 +55,7 @@ class KeptKeys(SideClient):
         try:
             async with self._system.session(self._system.nodes, HEALTHY_TIMEOUT_S, as_admin=True) as client:
                 await client.keep_history(PREFIX, KEEP_S)
-        except RouteNotFound, UpgradePending:
+        except UpgradePending:
             return
         except DkvError as error:
             raise Undecided(f"the history of {PREFIX} could not be turned on: {error}") from error

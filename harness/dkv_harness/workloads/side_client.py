@@ -11,7 +11,6 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 
-from dkv_harness.faults.fault import Fault
 from dkv_harness.history.events import Event
 from dkv_harness.history.records import Assumption, Check
 
@@ -49,19 +48,11 @@ class SideClient:
     A run that stops at a violation skips ``after_reads``, ``finish`` and ``assumptions``.
     """
 
-    prolongs_s_max = 0.0
-    """The longest time that ``prolong`` takes."""
-
     async def prepare(self, context: RunContext) -> None:
         """Called when the cluster is healthy, before the run's clock starts."""
 
     async def run(self, context: RunContext) -> None:
         """Work during the faults, and return by the end of the plan. A violation cancels it."""
-
-    async def prolong(self, fault: Fault) -> None:
-        """A hook that is called when a fault's planned duration is over. The fault stays active until this method
-        returns.
-        """
 
     def online_checks(self) -> Sequence[Check]:
         """Return the checks whose violation stops the run. It is called several times per second."""

@@ -338,28 +338,18 @@ async def test_a_watch_with_a_token_is_not_relayed_from_a_node_that_is_not_verif
 
 
 @pytest.mark.asyncio
-@pytest.mark.parametrize(
-    ("is_asked", "is_marked", "keys"), [(True, True, ["k0"]), (True, False, []), (False, False, ["k0"])]
-)
-async def test_a_watch_that_needs_batch_boundaries_is_not_relayed_from_a_node_that_omits_them(
-    start_edge: StartEdge,
-    watched: Watched,
-    monkeypatch: pytest.MonkeyPatch,
-    is_asked: bool,
-    is_marked: bool,
-    keys: list[str],
+async def test_a_relayed_watch_says_that_it_marks_the_ends_of_batches(
+    start_edge: StartEdge, watched: Watched, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     blocks = await forget(watched, monkeypatch)
-    head = b"HTTP/1.1 200 OK\r\nX-DKV-More: 1\r\n\r\n" if is_marked else b"HTTP/1.1 200 OK\r\n\r\n"
-    headers = {"X_DKV_More": "1"} if is_asked else {}
+    head = b"HTTP/1.1 200 OK\r\n\r\n"
     async with (
         other_node(watched, head + blocks[0]),
         start_edge(watched, watched.operations) as edge,
-        listening(edge, f"?from={watched.feed.token((Place(1),))}", Accept=EVENTS, **headers) as listener,
+        listening(edge, f"?from={watched.feed.token((Place(1),))}", Accept=EVENTS) as listener,
     ):
-        assert (b"X-DKV-More: 1\r\n" in listener.head) == is_asked
-        assert await listener.hear(2) == keys
-        assert (b"does not mark the ends of batches" in listener.all) == (not keys)
+        assert b"X-DKV-More: 1\r\n" in listener.head
+        assert await listener.hear(1) == ["k0"]
 
 
 @pytest.mark.asyncio

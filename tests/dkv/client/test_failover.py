@@ -14,7 +14,7 @@ from dkv.client.kernel.nodes import Nodes
 from dkv.client.requests.calls import Kind
 from dkv.client.requests.protocol import Reply
 from dkv.client.watches import failover
-from dkv.client.watches.watching import READ_S_MIN, Connect, IfQuiet, MirrorTerms, Read, StreamReader, Watching
+from dkv.client.watches.watching import READ_S_MIN, Connect, IfQuiet, Read, StreamReader, Watching
 
 PINGED = {"content-type": "text/event-stream", "x-dkv-ping": "0.5", "x-dkv-cluster": "c1"}
 ACCEPTED = Reply(200, PINGED, b"")
@@ -145,11 +145,3 @@ def test_a_client_requests_pings_for_only_a_limited_number_of_watches(monkeypatc
     for each in watches[1:]:
         each.closed()
     assert "X-DKV-Ping" in Watching("", None, nodes, Retry(), rng, now=0.0, first_s=5.0).next_step(0.0).headers
-
-
-@pytest.mark.parametrize("whole_batches", [False, True])
-def test_a_watch_asks_the_node_to_mark_batch_boundaries_only_if_it_needs_whole_batches(whole_batches: bool) -> None:
-    rng = random.Random(1)
-    mirror = MirrorTerms(None, "") if whole_batches else None
-    watch = Watching("", None, Nodes(["a:1"], rng), Retry(), rng, now=0.0, first_s=5.0, mirror=mirror)
-    assert ("X-DKV-More" in watch.next_step(0.0).headers) == whole_batches

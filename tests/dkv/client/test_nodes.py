@@ -140,8 +140,8 @@ def test_leader_hints_add_new_nodes_up_to_a_limit() -> None:
     assert len(nodes) == NODES_MAX
 
 
-def test_a_client_never_uses_both_a_recovered_cluster_and_old_nodes_without_a_cluster_id() -> None:
-    old, recovered = {"x-dkv-term": "3"}, {"x-dkv-term": "4", "x-dkv-cluster": "c2; origin=c1"}
+def test_a_client_never_uses_both_a_recovered_cluster_and_its_origin() -> None:
+    old, recovered = {"x-dkv-term": "3", "x-dkv-cluster": "c1"}, {"x-dkv-term": "4", "x-dkv-cluster": "c2; origin=c1"}
     for first, second in ((old, recovered), (recovered, old)):
         nodes = Nodes(["n1:1"], random.Random(0))
         nodes.bind_cluster({"x-dkv-term": "0"})  # A node that is starting belongs to no cluster yet.

@@ -14,7 +14,7 @@ class Violated(SideClient):
 
 
 def run_with(side_client, path):
-    spy = Mock(wraps=side_client, prolongs_s_max=0.0)
+    spy = Mock(wraps=side_client)
     with patch("dkv_harness.chaos.run.side_clients", return_value=[spy]):
         verdict = executed(path, planned(1, "", duration_s=3.0, rate=20))
     return verdict, [name for name, _, _ in spy.method_calls if name != "online_checks"]

@@ -19,8 +19,6 @@ from dkv_harness.cluster.definitions.arguments import APPLICATION
 from dkv_harness.cluster.supervision.control import ANSWER_S, ask
 from dkv_harness.errors import Refused, UsageError
 
-_FAULTS = "application_faults"
-
 
 def addresses(run_dir: RunDir, name: str) -> dict[str, str]:
     """Return, by node name, the proxy addresses through which the application ``name`` reaches the members.
@@ -45,8 +43,6 @@ def check_name(name: str) -> None:
 
 
 def change(run_dir: RunDir, wanted: Change) -> Outcome:
-    if _FAULTS not in ask(run_dir, "state"):
-        raise Refused("an older version has started this cluster: restart it with `dkv-harness down` and `up`")
     reply = ask(run_dir, "applications", ANSWER_S + messages.ANSWER_S, change=msgspec.to_builtins(wanted))
     outcome = msgspec.convert(reply, Outcome)
     if outcome.refusal:
@@ -59,7 +55,7 @@ def faults_in(state: Mapping[str, Any]) -> list[Fault]:
 
     Their ``has_fired`` flag may be out of date. ``active`` returns current values.
     """
-    return msgspec.convert(state.get(_FAULTS, []), list[Fault])
+    return msgspec.convert(state["application_faults"], list[Fault])
 
 
 def active(run_dir: RunDir) -> list[Fault]:

@@ -63,7 +63,7 @@ def processes(run_dir: RunDir, scheme: str = "http") -> Survey:
     """
     state = ask(run_dir, "state")
     members = tuple(process_of(node, scheme) for node in state["nodes"])
-    return Survey(members, conditions=state.get("conditions", ""))  # An older version's supervisor names none.
+    return Survey(members, conditions=state["conditions"])
 
 
 def survey_nodes(
@@ -148,18 +148,10 @@ def process_of(node: dict[str, Any], scheme: str = "http") -> Member:
 def state_of(node: dict[str, Any]) -> State:
     """Return the state of a node's process, from the supervisor's record ``node`` and from the kernel."""
     if node["running"]:
-        return State.PAUSED if cpu_share(node) == 1 and is_paused(node["pid"]) else State.RUNNING
+        return State.PAUSED if node["cpu_share"] == 1 and is_paused(node["pid"]) else State.RUNNING
     if node["asked"] == "kill":
         return State.KILLED
     return State.STOPPED if node["asked"] in ("stop", "nothing") or node["exit_code"] == 0 else State.DEAD
-
-
-def cpu_share(node: dict[str, Any]) -> float:
-    """Return the fraction of the time for which CPU throttling lets the node run.
-
-    ``node`` is the supervisor's record of the process. An older supervisor omits the value, and the result is then 1.
-    """
-    return float(node.get("cpu_share", 1))
 
 
 def is_paused(pid: int) -> bool:

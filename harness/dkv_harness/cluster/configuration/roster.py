@@ -13,8 +13,8 @@ from dataclasses import asdict, dataclass, replace
 from typing import Any
 
 from dkv_harness.cluster.configuration import ports
-from dkv_harness.cluster.configuration.layout import UNSAID, Layout
-from dkv_harness.cluster.configuration.spec import SWITCHES, NodeOptions
+from dkv_harness.cluster.configuration.layout import Layout
+from dkv_harness.cluster.configuration.spec import NodeOptions
 from dkv_harness.errors import Refused, UsageError
 
 FORMAT = 2
@@ -175,16 +175,7 @@ def with_command(roster: Roster, given: tuple[str, ...], own: tuple[str, ...]) -
 
 def encode(roster: Roster) -> str:
     """Return the text of ``cluster.json``."""
-    fields = asdict(roster)
-    for name in ("told", *SWITCHES):
-        if fields[name] == getattr(Roster, name):
-            del fields[name]  # Older versions refuse fields that they do not know.
-    for node in fields["nodes"]:
-        if not node["commands"]:
-            del node["commands"]
-    if roster.layout == UNSAID:
-        del fields["layout"]
-    return json.dumps({"format": FORMAT, **fields}, indent=2) + "\n"
+    return json.dumps({"format": FORMAT, **asdict(roster)}, indent=2) + "\n"
 
 
 _OLDER = "this cluster was started by an older version, whose nodes do not gossip: `dkv-harness clean` deletes it"

@@ -70,7 +70,6 @@ def test_a_python_chosen_by_the_user_is_kept_in_the_node_command() -> None:
     known = roster.decode(roster.encode(roster.with_command(THREE, chosen, OWN)))
     assert roster.with_command(known, (), OWN).command == chosen
     ours = roster.with_command(known, (*OWN, "--config", "a.toml"), OWN)
-    assert "told" not in roster.encode(ours), "older versions read it"
     assert roster.with_command(ours, (), ("/newest/python", *OWN[1:])).command[0] == "/newest/python"
 
 

@@ -47,9 +47,8 @@ def test_a_manifest_with_a_wrong_field_is_refused(tmp_path, field):
         load_manifest(tmp_path)
 
 
-def test_a_roster_file_stores_only_enabled_options_so_older_versions_can_read_it():
+def test_a_roster_file_keeps_the_options():
     made = roster.new_roster(1, 0, ("dkv",), **ClusterSpec(tokens=True).node_options())
-    assert {*SWITCHES} & json.loads(roster.encode(made)).keys() == {"tokens"}
     assert roster.decode(roster.encode(made)) == made
 
 
