@@ -161,18 +161,6 @@ async def steadily(call, rate, is_over):
     return tally
 
 
-async def constantly(call, in_flight, until):
-    """Keep ``in_flight`` calls open until the monotonic time ``until``, and wait for their ends."""
-    tally, numbers = Tally(), iter(range(10**9))
-
-    async def repeat():
-        while time.monotonic() < until:
-            await tally.time(call(next(numbers)), time.monotonic())
-
-    await asyncio.gather(*(repeat() for _ in range(in_flight)))
-    return tally
-
-
 def median_of(runs, name):
     return statistics.median(run[name] for run in runs)
 

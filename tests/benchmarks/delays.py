@@ -20,6 +20,7 @@ from dkv_harness.cluster import startup
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.configuration.spec import ClusterSpec
+from dkv_harness.cluster.definitions.simple_faults import SLOW_DISK, SLOW_LINK
 from dkv_harness.cluster.verbs import partitions
 
 DELAYS_MS = (0.25, 0.5, 1, 2, 8)
@@ -55,10 +56,10 @@ def added_ms(set_delay, delay_ms, measure):
 
 def report(cluster):
     def round_trip(delay_ms):
-        partitions.slow(cluster, ["all"], f"{delay_ms / 2}ms")
+        partitions.inject(cluster, SLOW_LINK, "all", f"{delay_ms / 2}ms")
 
     def flush(delay_ms):
-        partitions.slow_disk(cluster, "all", f"{delay_ms}ms")
+        partitions.inject(cluster, SLOW_DISK, "all", f"{delay_ms}ms")
 
     survey = cluster.survey()
     leader = survey.leader.rest
