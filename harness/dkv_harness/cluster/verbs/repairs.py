@@ -15,7 +15,7 @@ from dkv_harness.cluster.acts import DOWN, UP
 from dkv_harness.cluster.definitions.application_faults import ApplicationFault
 from dkv_harness.cluster.definitions.simple_faults import SimpleFault
 from dkv_harness.cluster.operator import DISK_VERBS
-from dkv_harness.cluster.verbs.commands import BY_NAME, DEFINITIONS, HEAL
+from dkv_harness.cluster.verbs.commands import BY_NAME, BY_VERB, DEFINITIONS, HEAL
 from dkv_harness.errors import UsageError
 
 ENDED_BY = {
@@ -53,8 +53,8 @@ def ends(command: str, fault: str) -> bool:
 
 
 def _has_harmless_value(command: str) -> bool:
-    name, *words = _words(command)
-    definition = BY_NAME.get(name)
+    words = _words(command)[1:]
+    definition = BY_VERB.get(verb_of(command))
     try:
         if isinstance(definition, SimpleFault) and definition.quantity:
             return definition.read(words)[1] == definition.quantity.harmless
