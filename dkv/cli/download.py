@@ -33,11 +33,9 @@ from dkv.errors import (
     DkvError,
     Forbidden,
     Outcome,
-    RouteNotFound,
     Timeout,
     Unauthorized,
     Unreachable,
-    UpgradePending,
     WrongCluster,
 )
 from dkv.protocol import backup_format
@@ -224,10 +222,7 @@ class Download:
         response.begin()
         if response.status == 200:
             return
-        error = parse_refusal(Reply(response.status, {}, response.read(REFUSAL_BYTES_MAX))).error
-        if isinstance(error, RouteNotFound):
-            raise UpgradePending(f"{node} runs a version of dkv that makes no backups. Upgrade it, or ask another.")
-        raise error
+        raise parse_refusal(Reply(response.status, {}, response.read(REFUSAL_BYTES_MAX))).error
 
     def _receive(self, node: str, sock: socket.socket, buffer: memoryview) -> int:
         give_up = time.monotonic() + PREPARE_S_MAX

@@ -56,7 +56,7 @@ def serve(monkeypatch):
         ((200, BACKUP[:-1]), 4, "cut short"),
         ((200, BACKUP[:999] + b"rot" + BACKUP[1002:]), 4, "checksum"),
         ((200, b"<html>"), 4, "does not begin"),
-        (refusal(404, "ROUTE_NOT_FOUND"), 1, "makes no backups"),
+        (refusal(404, "ROUTE_NOT_FOUND"), 1, "ROUTE_NOT_FOUND"),
         (refusal(507, "NO_SPACE"), 1, "NO_SPACE"),
     ],
 )
