@@ -207,6 +207,7 @@ def loadtests(context: click.Context, /, output: str | None) -> None:
       --dkv-level L         read level: linearizable, weak, none or strong
       --dkv-client C        Client or AsyncClient, which retry, or raw
       --dkv-reads HOW       where gets go: auto, or spread over all nodes
+      --dkv-generator G     users turns the light generator of plain tests off
       --dkv-timeout T       how long a user waits for an answer (5s)
 
     \b
@@ -214,6 +215,7 @@ def loadtests(context: click.Context, /, output: str | None) -> None:
       --dkv-events LIST     break the cluster: 'kill leader; start all', churn
       --dkv-event-time T    how long each event is measured (4s)
       --dkv-repeat N        run the events N times, for their distribution
+      --dkv-requests N      end the test after N requests
       --dkv-require TERMS   fail unless these hold: 'p99<20ms,stall<1s'
       --dkv-find-limit      find the highest throughput within --dkv-require
       --dkv-step-time T     how long the search stays at each rate (5s)

@@ -26,6 +26,8 @@ from dkv_harness.compare.rows import (
 from dkv_harness.results import disturbances, wording
 from dkv_harness.results.changes import (
     DEFAULTS,
+    FAILED_UNIT,
+    RATE_UNIT,
     Change,
     Thresholds,
 )
@@ -112,11 +114,22 @@ def _concluded(
         rows = [_without_load(row, load) for row in rows]
     if mismatch:
         rows = [replace(row, verdict=Change.REDEFINED) for row in rows]
-    elif disturbances.of_rounds(b.results):
+    elif settings.generators_of(a) != settings.generators_of(b):
+        rows = [replace(row, verdict=Change.SHOWN) if _depends_on_generator(row, b) else row for row in rows]
+    if not mismatch and disturbances.of_rounds(b.results):
         rows = [_as_disturbed(row) for row in rows]
     undecided = mismatch or _undecided(a, b, rows, thresholds)
     warnings = tuple(notes.of_comparison(a, b, rows))
     return Comparison(a, b, (*rows, *load_rows.of_guarantees(a, b)), warnings, undecided, load)
+
+
+def _depends_on_generator(row: ComparedRow, run: Recording) -> bool:
+    """Whether a row is about a search or a latency. Locust's users lower the one and raise the other."""
+    is_latency = row.kind in (RowKind.WORKLOAD, RowKind.NAME, RowKind.QUIET) and row.unit not in (
+        RATE_UNIT,
+        FAILED_UNIT,
+    )
+    return is_latency or settings.limit_of(run) is not None
 
 
 def _without_load(row: ComparedRow, load: str) -> ComparedRow:
@@ -152,6 +165,8 @@ def _undecided(a: Recording, b: Recording, rows: Sequence[ComparedRow], threshol
         return "B is a load test that failed"
     if disturbance := _disturbance(a, b, rows, thresholds):
         return disturbance
+    if rows and settings.have_alike_limits(a, b) and settings.generators_of(a) != settings.generators_of(b):
+        return ""
     rows = [row for row in rows if not row.name and row.verdict is not Change.SHOWN]
     systems = {sample.system for sample in a.samples + b.samples} | {figure.system for figure in a.figures + b.figures}
     systems |= {row.system for row in a.events + b.events}

@@ -11,7 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 from random import Random
 
-from dkv_harness.compare import comparison, pooling, titles
+from dkv_harness.compare import comparison, pooling, settings, titles
 from dkv_harness.compare.rows import ComparedRow, Comparison, RowKind
 from dkv_harness.errors import Refused
 from dkv_harness.measure.files import CSV, ROUNDS, SEARCH
@@ -96,7 +96,10 @@ def _of_value(a: Path, b: Path, rng: Random, thresholds: Thresholds) -> Iterator
     if before and after:
         found = comparison.compare(before, after, rng, thresholds)
         rates = {sample.cell.offered_per_s for sample in before.samples + after.samples}
-        yield replace(found, undecided=SAME_RATE) if len(rates) > 1 else found
+        if len(rates) > 1:  # Another generator finds another limit, from which the rounds get their rate.
+            is_expected = settings.generators_of(before) != settings.generators_of(after)
+            found = replace(found, undecided="" if is_expected and after.manifest["held"] else SAME_RATE)
+        yield found
     if bool(searches[0]) != bool(searches[1]):
         yield Comparison(_named(a), _named(b), (), ("Only one of the curves has a limit.",))
     for name, value, rounds in (("A", a, before), ("B", b, after)):

@@ -5,6 +5,7 @@ tests, and a result has regressed only if it is also worse than in each of the l
 
 Each earlier test is judged in the same way against those before it, and counts only if it passed, was undisturbed, and
 was no regression. So a slowdown stays a regression until it is repaired, or until a user accepts a slow test.
+Once a test with the same load generator counts, those with another one no longer do.
 """
 
 from __future__ import annotations
@@ -178,8 +179,9 @@ def judge(tests: Sequence[Kept], thresholds: Thresholds = DEFAULTS) -> History:
             continue
         if is_accepted:
             counting.clear()
-        baseline = tuple(counting)
-        found = _against([*counting.values()], judged, thresholds) if counting else None
+        alike = (each for each in counting if settings.generators_of(counting[each][0]) == settings.generators_of(run))
+        baseline = tuple(alike) or tuple(counting)
+        found = _against([counting[each] for each in baseline], judged, thresholds) if baseline else None
         status, reason = _status(run, found, is_accepted=is_accepted)
         own_rows = tuple(comparison.own_rows(judged))
         entries.append(Entry(name, run, status, reason, found, own_rows))

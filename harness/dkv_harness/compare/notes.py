@@ -30,6 +30,8 @@ def of_comparison(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> It
     for what in ("versions", "load"):
         if differ := settings.differences(a.manifest.get(what), b.manifest.get(what)):
             yield f"Different {what}: {differ}."
+    if differ := settings.differences(*(" and ".join(sorted(settings.generators_of(run))) for run in (a, b))):
+        yield f"Different load generator: {differ}. So limits and latencies are shown, but not judged."
     named_faults = []
     if (a.manifest.get(FAULTS) or b.manifest.get(FAULTS)) and (differ := settings.differences(_faults(a), _faults(b))):
         yield f"Different faults at the start: {clean(differ)}."

@@ -11,13 +11,14 @@ _NUMBER = re.compile(r"([0-9]+)")
 def by_number(names: Sequence[str], dates: Sequence[str]) -> list[int] | None:
     """Return the places of the runs in the order of their numbers, or None if the order given is the user's.
 
-    That order must be alphabetical, and the dates must contradict it but agree with the numbers. An unknown date is "".
+    That order must be alphabetical, and the dates must contradict it but agree with the numbers. An unknown date is "",
+    as for a test that left no result. It may be the newest, so then the dates need only agree with the numbers.
     """
     numbers = _numbers(names)
-    if numbers is None or not _is_alphabetical(names) or are_in_order(dates):
+    if numbers is None or not _is_alphabetical(names) or (all(dates) and are_in_order(dates)):
         return None
     places = sorted(range(len(names)), key=numbers.__getitem__)
-    return places if are_in_order([dates[place] for place in places]) else None
+    return places if places != sorted(places) and are_in_order([dates[place] for place in places]) else None
 
 
 def are_in_order(dates: Sequence[str]) -> bool:

@@ -10,6 +10,7 @@ from dkv_harness.compare.rows import (
     systems_of,
 )
 from dkv_harness.results import statistics
+from dkv_harness.results.load_record import LoadGenerator
 from dkv_harness.results.measurements import (
     CGROUP,
     CPU_LIMITER,
@@ -99,6 +100,12 @@ def _settings(run: Recording) -> dict[str, str]:
     if limit_of(run):
         settings["offered_per_s"] = "a search"
     return settings
+
+
+def generators_of(run: Recording) -> set[LoadGenerator]:
+    """Return what sent the requests of a load test, or of several that were joined."""
+    found = {result.load.observed.generator for result in run.results if result.load}
+    return found or {LoadGenerator.USERS}
 
 
 def limit_of(run: Recording) -> Figure | None:

@@ -2,7 +2,7 @@
 
 One kind searches for the throughput limit, and the other is a measurement round. The user's arguments after ``--`` are
 passed to every run unchanged. The options that ``measure`` sets come after them, and so take precedence. A search
-chooses its own rates and duration, and has no events.
+chooses its own rates and duration, and has no events. All runs use one load generator, so that their results compare.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import msgspec
 
 from dkv.notation import seconds_in
 from dkv_harness import load
+from dkv_harness.cluster.configuration.spec import DKV
 from dkv_harness.errors import UsageError
 from dkv_harness.load.clients import records
 from dkv_harness.load.counters.requirement import RATE, Term
@@ -117,6 +118,10 @@ class LocustWords:
             if has_own_users:  # They get a preload only for a number that the user has given.
                 self._words.append("--dkv-unset=dkv_keys_given")
 
+        # A search has no events, so it would be plain even if the rounds are not.
+        if self._plan.client != flags.RAW or any(variant.spec.system != DKV for variant in variants):
+            self._words.append(f"--dkv-generator={flags.USERS}")
+
         self.rate_per_s, ramp = flags.parse_rate(typed.get("dkv_rate", ""))
         if ramp:
             raise UsageError("`measure` compares latencies at one rate: give --dkv-rate a number, and no ramp")
@@ -174,7 +179,7 @@ class LocustWords:
             yield f"each run keeps its files of {' and '.join(outputs)} in its own folder, under {OUTPUT_FOLDER}/"
 
     def for_search(self, variant: Variant, folder: Path) -> list[str]:
-        words = [*self._common(variant, folder, "dkv_events", "dkv_repeat"), "--dkv-find-limit"]
+        words = [*self._common(variant, folder, "dkv_events", "dkv_repeat", "dkv_requests"), "--dkv-find-limit"]
         return words + [f"--dkv-require={term.text}" for term in self._plan.terms if term.event is None]
 
     def for_round(self, variant: Variant, folder: Path, rate_per_s: float | None, *, has_limit: bool) -> list[str]:

@@ -123,10 +123,28 @@ def row_of(window: EventWindow, counts: WindowCounts, rate_per_s: float | None, 
         reads=_kind_cost(counts, False, recoveries_ms.get(False)),
         disturbed_from_s=disturbance.from_s if disturbance else None,
         failures=times.failures,
+        has_answers_at_end=_has_answers_at_end(counts.latest(None), window.to_s or math.inf),
         error=window.flood_trouble,
         held=counts.held,
         normal=recovery.normal_of(counts.latest(None), had_failures=bool(times.failures)) if is_quiet else None,
     )
+
+
+def _has_answers_at_end(latest: Sequence[Request], end_s: float) -> bool:
+    """Whether no request failed just before a window's end, and none had then waited far longer than an answer took.
+
+    A slow request that fails only later says nothing about this window, because the next event may have failed it.
+    """
+    if not latest:
+        return False
+    slowest_s = max((each.took_s for each in latest if each.has_succeeded and each.ended_s <= end_s), default=0)
+    from_s = latest[-1].began_s - recovery.END_S
+    for request in latest:
+        if request.has_succeeded or request.ended_s < from_s:
+            continue
+        if request.ended_s <= end_s or end_s - request.began_s > recovery.LATE_FACTOR * slowest_s:
+            return False
+    return True
 
 
 def _kind_cost(counts: WindowCounts, is_write: bool, median_recovery_ms: float | None) -> KindCost | None:

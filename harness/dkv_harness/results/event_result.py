@@ -267,6 +267,8 @@ class EventResult:
     requests: int = 0
     failures: Counter[str] = field(default_factory=Counter)
     """The failed requests that belong to this event; see ``late_failures``."""
+    has_answers_at_end: bool = False
+    """Whether the window's last requests were answered, however slowly. Otherwise it may end in an outage."""
     failed_later: int = 0
     """How many requests were due in this window, but failed during a later event, whose ``failures`` have them."""
     writes: KindCost | None = None

@@ -89,8 +89,8 @@ def is_during_repair(window: EventWindow, at_s: float) -> bool:
 def _outages(rows: Sequence[EventResult], indexes: Sequence[int]) -> tuple[dict[Place, int], set[Place]]:
     """Return the fault of each repair that begins in an outage, and the events whose windows end in an outage.
 
-    ``indexes`` has the events in their order. A fault is an outage for as long as no row has recovered since. A row
-    that is not finished counts as unrecovered.
+    ``indexes`` has the events in their order. A fault is an outage until a row has recovered or ends with answers,
+    even slow ones.
     """
     found: dict[Place, int] = {}
     unrecovered: set[Place] = set()
@@ -100,7 +100,7 @@ def _outages(rows: Sequence[EventResult], indexes: Sequence[int]) -> tuple[dict[
         if faults and repairs.is_repair(row.command):
             ended = [fault for fault in faults if repairs.ends(row.command, rows[fault].command)]
             found[index] = (ended or faults)[-1]
-        if row.recovery_ms not in (None, math.inf):
+        if row.has_answers_at_end or row.recovery_ms not in (None, math.inf):
             faults.clear()
         elif repairs.is_fault(row.command):
             faults = [*faults[-FAULTS_MAX:], index]

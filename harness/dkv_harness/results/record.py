@@ -17,6 +17,7 @@ from dkv_harness.results.event_result import EventResult
 from dkv_harness.results.load_record import LoadRecord
 
 PERCENTILES = {"p50": 50, "p90": 90, "p99": 99, "p99.9": 99.9, "max": 100}
+BRIEF_HEADS = ("per s", "p50", "p99", "max", "failed")
 MARK = "*"
 MARK_LEGEND = f"{MARK} marks a result that a warning affects."
 
@@ -88,6 +89,16 @@ class SearchStep(msgspec.Struct, frozen=True):
     missed: tuple[str, ...] = ()
 
 
+class StageResult(msgspec.Struct, frozen=True):
+    """The requests that ended during one stage of a varying rate, which moved from one level to another."""
+
+    number: int
+    from_per_s: int
+    to_per_s: int
+    duration_s: float
+    requests: Requests
+
+
 class Limit(msgspec.Struct, frozen=True):
     """The result of ``--dkv-find-limit``: the highest throughput that met ``requirement``, or 0 if none did.
 
@@ -127,6 +138,7 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
     cannot store infinity.
     """
     limit: Limit | None = None
+    stages: tuple[StageResult, ...] = ()
     profile: Profile = Profile()
     diagnosis: Diagnosis = Diagnosis()
     warnings: tuple[Caveat, ...] = ()
@@ -173,6 +185,23 @@ def is_affected(kind: Affects, results: Iterable[Result]) -> bool:
 
 def mark(kind: Affects, results: Iterable[Result]) -> str:
     return MARK if is_affected(kind, results) else ""
+
+
+def brief_cells(requests: Requests) -> list[str]:
+    """Return the cells under BRIEF_HEADS."""
+    times = (
+        wording.NOTHING if ms is None else wording.duration(ms) for ms in map(requests.percentile_ms, (50, 99, 100))
+    )
+    return [f"{requests.rate_per_s:,.1f}", *times, f"{requests.failed:,}"]
+
+
+def stage_table(stages: Iterable[StageResult]) -> list[list[str]]:
+    """Return the headings, and a row for each stage."""
+    rows = [["stage", "time", "offered per s", *BRIEF_HEADS]]
+    for stage in stages:
+        offered = " to ".join(f"{level:,}" for level in dict.fromkeys((stage.from_per_s, stage.to_per_s)))
+        rows.append([str(stage.number), f"{stage.duration_s:.1f} s", offered, *brief_cells(stage.requests)])
+    return rows
 
 
 def latency_table(titled: Iterable[tuple[str, Requests]], marks: Mapping[Affects, str]) -> list[list[str]]:

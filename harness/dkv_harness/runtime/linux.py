@@ -92,12 +92,6 @@ def open_poller() -> Any:
 # ---- Timers
 
 
-@functools.cache
-def has_timers() -> bool:
-    """Whether the system has timerfd(2)."""
-    return libc_function("timerfd_create") is not None
-
-
 def open_timer(period_ns: int) -> int:
     """Return a timerfd that becomes readable at once and then every ``period_ns``. Raises OSError."""
     descriptor = create_timer()

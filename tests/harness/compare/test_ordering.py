@@ -15,6 +15,9 @@ from tests.harness.compare.load_tests import compare, keep, load_test
         ("10 8 9", "c,a,b", [1, 2, 0]),
         ("v1-b10 v1-b8 v1-b9", "b,a,a", [1, 2, 0]),
         ("10-x 1-x 9-x", "c,a,", [1, 2, 0]),
+        ("10 8 9", ",a,b", [1, 2, 0]),
+        ("10 8 9", ",b,a", None),
+        ("7 8 9", ",a,b", None),
         ("10 8 9", "a,b,c", None),
         ("10 8 9", "a,a,a", None),
         ("10 8 9", "b,c,a", None),
@@ -27,6 +30,15 @@ from tests.harness.compare.load_tests import compare, keep, load_test
 )
 def test_only_an_alphabetical_order_that_numbers_and_dates_contradict_is_changed(names, dates, places):
     assert by_number(names.split(), dates.split(",")) == places
+
+
+def test_build_10_without_a_result_is_not_passed_over(tmp_path):
+    for number in (8, 9):
+        keep(tmp_path / f"build-{number}", load_test())
+    (tmp_path / "build-10").mkdir()
+    done = compare(*sorted(tmp_path.iterdir()))
+    assert done.exit_code == 3
+    assert "build-10" in done.output
 
 
 def test_build_10_is_judged_as_the_last_one(tmp_path):

@@ -159,16 +159,25 @@ def test_events_are_left_out_of_the_search_for_the_maximum_throughput(source):
     given = {"dkv_events": "kill leader", "dkv_require": "p99<1s,stall<2s,rate>900"}
     words = LocustWords([], Settings(**{source: given}), variants)
     of_search = words.for_search(variants[0], Path())
-    assert of_search[:2] == ["--dkv-keys=100", "--dkv-unset=dkv_require,dkv_events"]
-    assert of_search[4:] == [
+    assert of_search[:3] == ["--dkv-keys=100", "--dkv-generator=users", "--dkv-unset=dkv_require,dkv_events"]
+    assert of_search[5:] == [
         "--dkv-value-size=100",
         "--dkv-find-limit",
         "--dkv-require=p99<1s",
         "--dkv-require=rate>900",
     ]
     of_round = words.for_round(variants[0], Path(), 450, has_limit=True)
-    assert of_round[1] == "--dkv-unset=dkv_require"
-    assert of_round[5:] == ["--dkv-rate=450", "--dkv-require=p99<1s", "--dkv-require=stall<2s"]
+    assert of_round[2] == "--dkv-unset=dkv_require"
+    assert of_round[6:] == ["--dkv-rate=450", "--dkv-require=p99<1s", "--dkv-require=stall<2s"]
+
+
+@pytest.mark.parametrize(("varied", "are_users"), [("nodes=3,5", False), ("system=dkv,etcd", True)])
+def test_all_rows_of_a_curve_use_one_load_generator(varied, are_users):
+    variants = variants_of([varied], {})
+    words = LocustWords([], Settings(), variants)
+    for variant in variants:
+        for run in (words.for_search(variant, Path()), words.for_round(variant, Path(), 450, has_limit=True)):
+            assert ("--dkv-generator=users" in run) is are_users
 
 
 @pytest.mark.slow

@@ -2,6 +2,7 @@
 
 import math
 import re
+from collections import Counter
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -173,3 +174,9 @@ def test_the_top_of_the_page_shows_the_latest_event_once_if_it_is_the_worst() ->
     assert text_of(page.worst_event(rows)) == (
         "Worst: event 2, start: stall 3.01 s, 60 failures Table of events (80 failures in all)"
     )
+
+
+def test_an_event_with_a_failure_is_worse_than_one_with_a_longer_stall() -> None:
+    failing = EventResult(KILL, stall_ms=20, failures=Counter(TIMEOUT=1))
+    rows = [EventResult(QUIET), failing, EventResult(START, stall_ms=3_000)]
+    assert text_of(page.worst_event(rows)).startswith("Worst: event 1, kill: stall 20.0 ms, 1 failure ")

@@ -10,7 +10,7 @@ from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.pacing import limit
 from dkv_harness.load.pacing.limit import Step
 from dkv_harness.load.verdict import screen
-from dkv_harness.results.causes import Diagnosis, Limiter
+from dkv_harness.results.causes import Diagnosis, Limiter, NodeProfile
 
 from tests.loadtests.ledgers import verdict_of
 
@@ -210,3 +210,22 @@ def test_an_unattainable_latency_requirement_is_not_blamed_on_a_busy_machine(fas
     sentence = limit.limited_by(steps, terms, Diagnosis(cause))
     assert sentence.startswith(limited_by)
     assert sentence.endswith("--dkv-require 'p99<400ms,failures=0'" if limited_by == "the requirement" else "--cpu`")
+
+
+@pytest.mark.parametrize(
+    ("cause", "node_cpu", "named"),
+    [
+        (Limiter.NODE_CPU, 0.08, "the cluster: n1 used 8% of a core, and can use 8%"),
+        (Limiter.NODE_CPU, 0.02, "the machine, whose"),
+        (Limiter.LOAD_GENERATOR, 0.02, "the load generator: as measured"),
+        (Limiter.OTHER_PROGRAMS, 0.02, "the machine: as measured"),
+    ],
+)
+def test_the_limit_agrees_with_the_cause_and_says_why_the_light_generator_was_not_used(cause, node_cpu, named):
+    steps = searched(2_600)
+    window = steps[-1].window
+    window.cpu_s[""], window.core_wait_s[""], window.machine_busy_s[""] = 0.5, 0.4, 1
+    window.nodes = {"n1": NodeProfile(cpu=node_cpu, cpu_limit=0.08)}
+    sentence = limit.limited_by(steps, (), Diagnosis(cause, "as measured"), "it runs no YCSB workload")
+    assert sentence.startswith(named)
+    assert sentence.endswith("because it runs no YCSB workload") is not named.startswith("the cluster")

@@ -85,7 +85,8 @@ def test_the_pacer_adds_users_of_other_classes_even_if_one_user_could_send_the_w
     monkeypatch: pytest.MonkeyPatch, chosen: str, added: set[str]
 ) -> None:
     monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
-    from dkv_harness.load.pacing import choices, pacer, rates, schedule
+    from dkv_harness.generators import schedule
+    from dkv_harness.load.pacing import choices, pacer, rates
 
     classes = {name: type(name, (), {"take_turn": None, "weight": 1, "fixed_count": name == "c"}) for name in "abc"}
     runner = SimpleNamespace(state="running", user_count=1, target_user_classes_count={"a": 1})

@@ -125,6 +125,7 @@ COMPARED = {
     "--dkv-think-time": ("1", NO_KV_USER),
     "--dkv-timeout": ("1", NO_KV_USER),
     "--dkv-step-time": ("1", {}),
+    "--dkv-requests": ("100", {}),
 }
 """The flags in the record. Each has a value, and an observation that differs from that value."""
 CANNOT_DIFFER = {
@@ -134,6 +135,7 @@ CANNOT_DIFFER = {
     "--dkv-require": "each term is judged, and one that cannot be judged fails the test",
     "--dkv-find-limit": "a search that finds no rate fails the test, and one that was cut short warns by itself",
     "--dkv-system": "a test whose system cannot be reached does not start",
+    "--dkv-generator": "Locust's users can send any test's requests",
     "--dkv-out": "a run that cannot be saved fails the test",
 }
 

@@ -108,6 +108,32 @@ def test_the_requests_that_were_sent_into_an_outage_count_for_its_fault(fault, e
     assert [finding.value for finding in verdict.findings] == failed
 
 
+@pytest.mark.parametrize("folds", [False, True])
+@pytest.mark.parametrize(
+    ("fault", "end", "failing", "failed"),
+    [
+        pytest.param("slow-disk all 200ms", "start all", [(12, 13)], [0, 10], id="failures during a repair"),
+        pytest.param("slow-disk all 200ms", "kill leader", [(11.5, 12)], [0, 5], id="slow requests that a kill ends"),
+        pytest.param("kill leader", "start all", [(8, 9), (12, 13)], [10, 10], id="an outage that has ended"),
+        pytest.param("kill majority", "start all", [(8, 13)], [50, 0], id="an outage that lasts"),
+    ],
+)
+def test_slow_answers_are_no_outage(fault, end, failing, failed, folds):
+    windows = [WINDOWS[0], EventWindow(fault, 7.75, 8, 11.75, done_s=8), EventWindow(end, 11.75, 12, 18, done_s=14)]
+    ledger = Ledger(0)
+    ledger.keeps_requests = True
+    for sent_s in (tenth / 10 + 0.01 for tenth in range(10 * END_S)):
+        took_s = 0.01 if sent_s < 8 else 0.6
+        code = "RESET" if any(from_s <= sent_s < to_s for from_s, to_s in failing) else ""
+        ledger.note(sent_s + took_s, took_s, "POST", "set", code)
+    ledger.advance(END_S)
+    plan = replace(plan_of("1.failures=0,2.failures=0"), has_our_users=False)
+    if folds:
+        list(ledger.fold(END_S + folding.SETTLE_S, windows))
+    verdict = judge(ledger, Happened(windows, Disturbances(7.75, [8, 14])), plan)
+    assert [row.failed for row in verdict.costs[1:]] == failed
+
+
 def test_a_request_that_hangs_since_just_before_an_event_counts_for_it():
     ledger = ledger_of([])
     ledger.users[""] = Users([Wait(7, END_S - 7, "GET", "look")])

@@ -106,7 +106,7 @@ def of_requests(log):
         shares = [100 * sum(node_of(each) == node for each in period) / len(period) for period in periods]
         yield f"{node} # #% #% #% # #", len(own), *shares, *(percentile_s(kind, 99) for kind in reversed(kinds(own)))
     late_s = sorted(each.took_s / 100 for each in log)[len(log) * 99 // 100 - 1]
-    yield "load generator: #% of a core; 99% of the requests were sent within # of schedule", 25, late_s
+    yield "load generator: Locust's users, #% of a core; 99% of the requests were sent within # of schedule", 25, late_s
 
 
 def of_cause():

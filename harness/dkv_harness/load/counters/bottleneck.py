@@ -11,8 +11,9 @@ from typing import NamedTuple
 
 from dkv.notation import counted
 from dkv_harness.load.clients import missing_credentials
-from dkv_harness.load.counters.window import Window
-from dkv_harness.results.causes import CORE_WAIT_SHARE_MIN, GENERATOR_SHARE_MAX, MACHINE_SHARE_MAX
+from dkv_harness.load.counters.window import LIGHT, Window
+from dkv_harness.results.causes import CORE_WAIT_SHARE_MIN, GENERATOR_SHARE_MAX, MACHINE_SHARE_MAX, Diagnosis, Limiter
+from dkv_harness.results.diagnosis.cpu import saturated_node, throttled_node
 
 WAITING_SHARE_MIN = 0.5
 IN_FLIGHT_MIN = 8
@@ -29,6 +30,7 @@ The time that the cluster would need for all requests in flight must be at least
 SLOWDOWN_MIN times its usual latency. A step of ``--dkv-find-limit`` starts with too few users to exceed that. So a
 burst of requests from a load generator that fell behind is not mistaken for a backlog.
 """
+CLUSTER = "the cluster"
 LIMIT_CPU = "give the nodes less CPU with `dkv-harness up --cpu`"
 
 
@@ -77,26 +79,36 @@ class Cores(NamedTuple):
         return f"the load generator, which {took}"
 
 
-def of_step(window: Window, usual_s: float) -> str:
+def of_step(window: Window, usual_s: float, diagnosis: Diagnosis) -> str:
     """Return a text that names the bottleneck of a step of ``--dkv-find-limit`` that was too slow.
 
     ``usual_s`` is the cluster's latency at a low request rate, or 0 if that is unknown. Requests that were sent late
     normally point to the load generator. But if requests are queueing up in the cluster, all users are blocked waiting
     for it, so the load generator is not blamed for the lateness.
+
+    The line ``cause`` shows the step's ``diagnosis``. So a shortage of CPU that it has measured decides here too.
     """
     cores = Cores.of(window)
     p99_ms = window.latencies.percentile_ms(99) or 0
     has_backlog = _has_backlog(window, usual_s)
+    advice = f"use --processes, on cores that the nodes do not need, or {LIMIT_CPU}"
+    if diagnosis.cause is Limiter.LOAD_GENERATOR:
+        return f"the load generator: {diagnosis.sentence}; {advice}"
+    if diagnosis.cause is Limiter.OTHER_PROGRAMS:
+        return f"the machine: {diagnosis.sentence}; free some cores, or {LIMIT_CPU}"
+    if diagnosis.cause is Limiter.NODE_CPU and (node := saturated_node(window.nodes) or throttled_node(window.nodes)):
+        return f"{CLUSTER}: {node.sentence}"
     if window.counts["queued"] > window.late_micros.total() and not (has_backlog or cores.is_generator_busy):
+        if window.counts[LIGHT]:
+            return "the connections' number: most requests waited for a connection; use --processes"
         return "the users' number: most requests waited for a user; raise fixed_count or use --processes"
     if cores.is_machine_full:
         return f"{cores.cause()}; free some cores, or {LIMIT_CPU}"
-    advice = f"use --processes, on cores that the nodes do not need, or {LIMIT_CPU}"
     if cores.is_generator_busy:
         return f"{cores.cause()}; {advice}"
     if window.late_p99_ms > p99_ms / 2 > 0 and not has_backlog:
         return f"the load generator, whose lateness was over half of the p99; {advice}"
-    return f"the cluster: Locust was idle {1 - cores.running - cores.waiting:.0%} of the time"
+    return f"{CLUSTER}: Locust was idle {1 - cores.running - cores.waiting:.0%} of the time"
 
 
 def backlog_s(usual_s: float) -> float:

@@ -74,6 +74,7 @@ class Part(StrEnum):
 
 SUCCESSES = (Part.ANSWERED, Part.ANSWERED_LATER, Part.ANSWERED_OUTSIDE)
 FAILURES = (Part.FAILED, Part.FAILED_OUTSIDE)
+OUTSIDE = (Part.ANSWERED_OUTSIDE, Part.FAILED_OUTSIDE)
 Which = str | Collection[Route] | None
 """A selection of requests: a name (any of its ``spellings``), a collection of routes, or None for all requests."""
 
@@ -241,6 +242,12 @@ class Latencies:
             answers_us=dict(sorted(answers.items())),
             waits_us=dict(sorted(waits.items())),
         )
+
+    def requests_inside(self, seconds: float) -> Requests:
+        """Return the statistics of all requests, without those from before and after the measured interval."""
+        inside = Latencies()
+        inside.add({part: rows for part, rows in self.encode().items() if part not in OUTSIDE})
+        return inside.requests(seconds)
 
     def result(self, seconds: float) -> Result:
         """Return a result record that has only the requests."""

@@ -18,6 +18,7 @@ from dkv_harness.experiment.event_driver import WARM_S, planned_windows
 from dkv_harness.generators.schedule import RATE_PER_S_MIN
 from dkv_harness.load.cluster.event_process import Order
 from dkv_harness.load.counters import shortfall
+from dkv_harness.load.counters.by_stage import StageMarks
 from dkv_harness.load.counters.window import Window
 from dkv_harness.load.events import fleet_start, quiet
 from dkv_harness.load.events.event_run import EventRun
@@ -83,6 +84,7 @@ class Course:
         """The latency without load."""
         self._measured_from_s = math.inf
         self.steps: list[Step] = []
+        self.stages = StageMarks()
         self.all_spawned = gevent.event.Event()
         self.trouble = ""
         self.is_over = False
@@ -115,8 +117,17 @@ class Course:
         else:
             self._prepare_users(self._edits.peak_per_s)
             self._measure_from_now()
-            self._rates.follow(self._edits.rate_at)
+            self._rates.follow(self._rate_at)
         self.is_over = True
+
+    def _rate_at(self, now_s: float) -> float | None:
+        """Return the rate, and note where its stages begin. The last stage lasts until the test's end."""
+        rate_per_s = self._edits.rate_at(now_s)
+        stage = self._edits.stage_at(now_s)
+        if rate_per_s is not None and stage != self.stages.stage:
+            self._run.collect()
+            self.stages.begin(stage, self._run.ledger.window)
+        return rate_per_s
 
     def _prepare_users(self, rate_per_s: float) -> None:
         # The probe counts towards --dkv-requests, and so may take a tenth of them at most.

@@ -166,4 +166,5 @@ def _is_open(window: EventWindow) -> bool:
 
 def _unfinished_row(window: EventWindow, progress: _Progress) -> EventResult:
     failures = progress.failures + progress.recent_failures
-    return EventResult(window, failures=failures, is_unfinished=True).with_stalls(progress.stalls.net_s)
+    row = EventResult(window, failures=failures, has_answers_at_end=not failures, is_unfinished=True)
+    return row.with_stalls(progress.stalls.net_s)

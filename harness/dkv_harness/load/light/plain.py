@@ -9,11 +9,11 @@ from typing import Any
 
 from locust.env import Environment
 
+from dkv.runtime import linux
 from dkv_harness.load.options import flags
 from dkv_harness.load.pacing import choices
 from dkv_harness.load.patches import listeners
 from dkv_harness.load.patches.raised import package_of
-from dkv_harness.runtime import linux
 
 OPERATIONS = ("get", "set", "delete")
 SETTINGS = frozenset(("abstract", "fixed_count", "host", "max_redirects", "takes_workload", "tasks", "weight"))

@@ -8,8 +8,9 @@ from __future__ import annotations
 from argparse import Namespace
 from collections.abc import Iterator
 
+from dkv_harness.load.counters.by_stage import RateStage
 from dkv_harness.load.options import flags
-from dkv_harness.load.pacing.stages import level_at
+from dkv_harness.load.pacing.stages import level_at, stage_at
 
 RAMP_STEP_S = 0.25
 """A ramp changes the rate in steps of this length, because each change is a message to every worker."""
@@ -49,9 +50,16 @@ class Edits:
         """Return the requests per second at ``now_s``, or None once a ramp is over. A ramp starts at the first call."""
         if not self._stages:
             return self._rate_per_s
+        return level_at(self._stages, self._time_in_ramp_s(now_s))
+
+    def stage_at(self, now_s: float) -> RateStage | None:
+        """Return the stage whose rate ``rate_at`` gives, or None if there is none."""
+        return stage_at(self._stages, self._time_in_ramp_s(now_s))
+
+    def _time_in_ramp_s(self, now_s: float) -> float:
         if self._ramp_began_s is None:
             self._ramp_began_s = now_s
-        return level_at(self._stages, ((now_s - self._ramp_began_s) // RAMP_STEP_S + 0.5) * RAMP_STEP_S)
+        return ((now_s - self._ramp_began_s) // RAMP_STEP_S + 0.5) * RAMP_STEP_S
 
     def follow(self) -> Iterator[str]:
         """Apply an edited rate, and undo edits of the FIXED flags. Yield a message for each edit that was undone."""

@@ -59,6 +59,8 @@ A step is divided into PARTS equal periods. The failure is clear if the throughp
 offered rate in every period. Latency is no use for this decision: near the limit, even a short pause causes a backlog
 that lasts for seconds.
 """
+HOPELESS_S_MIN = 1.9
+"""A step is stopped early only after this long, which is two parts of a default step. An election takes less."""
 KEPT_UP_SHARE_MIN = 0.7
 """The minimum fraction of the offered requests that the cluster must answer at the search's lowest rate.
 
@@ -110,6 +112,12 @@ def _ended(window: Window) -> int:
 
 def _is_behind(rate_per_s: int, window: Window) -> bool:
     return _ended(window) + 1 < ENDED_SHARE_MIN * rate_per_s * window.seconds  # + 1: one may be in flight
+
+
+def is_hopeless(rate_per_s: int, window: Window, peak_per_s: float) -> bool:
+    """Whether a step that is still running has already failed clearly, so that its rest would only overload more."""
+    least_per_s = PEAK_SHARE_MIN * rate_per_s
+    return window.seconds >= HOPELESS_S_MIN and max(peak_per_s, _ended(window) / window.seconds) < least_per_s
 
 
 def pause_s(windows: Sequence[Window], timeout_s: float) -> float:
@@ -181,7 +189,7 @@ def row(step: Step) -> str:
     )
 
 
-def record(steps: Sequence[Step], terms: Sequence[Term], diagnosis: Diagnosis) -> Limit:
+def record(steps: Sequence[Step], terms: Sequence[Term], diagnosis: Diagnosis, why_not_light: str = "") -> Limit:
     """Return the search's outcome in the format of the test's saved result.
 
     ``diagnosis`` explains the latency of the failed step with the lowest rate.
@@ -190,7 +198,7 @@ def record(steps: Sequence[Step], terms: Sequence[Term], diagnosis: Diagnosis) -
     return Limit(
         rate_per_s=held.rate_per_s if held else 0,
         requirement=",".join(term.text for term in terms),
-        limited_by=limited_by(steps, terms, diagnosis),
+        limited_by=limited_by(steps, terms, diagnosis, why_not_light),
         steps=tuple(step.record for step in steps),
     )
 
@@ -206,7 +214,9 @@ def conclusion(steps: Sequence[Step]) -> str:
     return f"limit: {', '.join(parts)}"
 
 
-def limited_by(steps: Sequence[Step], terms: Sequence[Term] = (), diagnosis: Diagnosis = UNCLEAR) -> str:
+def limited_by(
+    steps: Sequence[Step], terms: Sequence[Term] = (), diagnosis: Diagnosis = UNCLEAR, why_not_light: str = ""
+) -> str:
     """Return what set the limit, as in "the cluster: …", or "" if the search has not found one."""
     failed = lowest_missed(steps)
     if failed is None or next_rate(steps) is not None:
@@ -217,7 +227,10 @@ def limited_by(steps: Sequence[Step], terms: Sequence[Term] = (), diagnosis: Dia
         return f"the requirement: no rate can meet it, since {reason}; try --dkv-require {_fitting(terms, failed)}"
     measures = {finding.term.measure for finding in failed.unmet if finding.value is not None}
     if measures - {FAILURES} or _is_behind(failed.rate_per_s, failed.window):
-        return bottleneck.of_step(failed.window, usual_latency_s(steps))
+        found = bottleneck.of_step(failed.window, usual_latency_s(steps), diagnosis)
+        if why_not_light and not found.startswith(bottleneck.CLUSTER):
+            found += f". Locust's users sent the requests, and not the light generator, because {why_not_light}"
+        return found
     if measures:
         return "the cluster: too many requests failed"
     return f"the requirement: {', '.join(failed.missed)}"

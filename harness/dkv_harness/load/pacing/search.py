@@ -53,7 +53,11 @@ class Search:
         step_s = run.options.dkv_step_time
         self._rates.hold(rate_per_s, min(SETTLE_S, step_s / 4))
         run.cut()
-        peak_per_s = max(self._answered_per_s(rate_per_s, step_s / limit.PARTS) for _ in range(limit.PARTS))
+        peak_per_s = 0.0
+        for _ in range(limit.PARTS):
+            peak_per_s = max(peak_per_s, self._answered_per_s(rate_per_s, step_s / limit.PARTS))
+            if limit.is_hopeless(rate_per_s, run.ledger.window, peak_per_s):
+                break
         window = self._end_step()
         run.offer(0, {})
         return limit.judged(rate_per_s, window, self._terms, peak_per_s)
@@ -63,6 +67,7 @@ class Search:
         before = answered.total()
         began_s = time.monotonic()
         self._rates.hold(rate_per_s, seconds)
+        self._run.collect()
         return (answered.total() - before) / (time.monotonic() - began_s)
 
     def _drain(self, step: Step) -> None:

@@ -9,6 +9,7 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from dkv.notation import TIMES_WITH_UNIT, quoted, seconds_in
+from dkv_harness.load.counters.by_stage import RateStage
 
 _STAGE = re.compile(r"([^:]{1,32}):(\d{1,6})")
 
@@ -54,6 +55,15 @@ def level_at(stages: Sequence[Stage], time_s: float) -> float | None:
             return before + (level - before) * time_s / duration_s
         before = level
         time_s = time_s - duration_s
+    return None
+
+
+def stage_at(stages: Sequence[Stage], time_s: float) -> RateStage | None:
+    """Return the stage that runs ``time_s`` after the ramp's start, or None once the last is over."""
+    for number, (before, stage) in enumerate(pairwise([Stage(0, 0), *stages]), 1):
+        if time_s < stage.duration_s:
+            return RateStage(number, before.level, stage.level)
+        time_s -= stage.duration_s
     return None
 
 

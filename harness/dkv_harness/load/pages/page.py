@@ -18,7 +18,7 @@ from dkv.protocol.addresses import is_loopback
 from dkv_harness.load.counters.timeline import Headline, Timeline
 from dkv_harness.load.options.flags import note_typed_keys, parse_keys
 from dkv_harness.load.pages import chart, drawing
-from dkv_harness.load.verdict import profile_text
+from dkv_harness.load.verdict import answer, profile_text
 from dkv_harness.load.verdict.verdict import CLOSED_LOOP, FAILED, PASSED, Verdict
 from dkv_harness.report import theme
 from dkv_harness.results import event_result, event_table, record, stalls_by_name, wording
@@ -114,6 +114,26 @@ def verdict_banner(verdict: Verdict) -> str:
     return judged + banner("Warning", verdict.warnings, AMBER)
 
 
+def answer_line(sentences: Sequence[str], kept: Path | None) -> str:
+    """Render a test's result and where it was kept, for Locust's pages."""
+    first, *others = sentences
+    if kept:
+        others.append(f"The run is kept in {kept}.")
+    return f'<div class="dkv"><p class="answer"><b>{escape(first)}</b> {escape(" ".join(others))}</p></div>'
+
+
+def rates_section(result: Result) -> str:
+    """Render the steps of a search, or the stages of a varying rate. Return "" for any other test."""
+    if result.limit:
+        return (
+            f'<div class="dkv" id="dkv-steps"><h2>Steps of the search</h2>{grid(answer.step_table(result.limit))}</div>'
+        )
+    if result.stages:
+        stages = grid(record.stage_table(result.stages))
+        return f'<div class="dkv" id="dkv-stages"><h2>Stages of the rate</h2>{stages}</div>'
+    return ""
+
+
 def refusal(reason: str, last_section: str) -> str:
     """Render why a test did not start, above the section on the last test if there is one."""
     below = ["The results below are those of the last test."] if last_section else []
@@ -123,13 +143,13 @@ def refusal(reason: str, last_section: str) -> str:
 def worst_event(rows: Sequence[EventResult]) -> str:
     """Render the stall and failures of the worst event so far, and of the latest if that is another.
 
-    It links to the table, which is below Locust's statistics.
+    Failures are worse than any stall. It links to the table, which is below Locust's statistics.
     """
     begun = [place for place, row in enumerate(rows) if place and row.window.at_s]
     if not begun:
         return ""
     begun.sort(key=lambda place: rows[place].window.at_s)
-    worst = max(begun, key=lambda place: (rows[place].stall_ms or 0, rows[place].failed))
+    worst = max(begun, key=lambda place: (rows[place].failed, rows[place].stall_ms or 0))
     shown = {worst: "Worst: "} if len(begun) > 1 else {worst: ""}
     shown.setdefault(begun[-1], "Latest: ")
     events = "".join(_event_cost(label, place, rows[place]) for place, label in shown.items())
@@ -143,7 +163,7 @@ def event_medians(rows: Sequence[EventResult]) -> str:
     repeated = [(number, row) for number, row in enumerate(rows) if row.repetitions]
     if not repeated:
         return ""
-    repeated.sort(key=lambda each: -(each[1].stall_ms or 0))  # The first is emphasised.
+    repeated.sort(key=lambda each: (-each[1].failed, -(each[1].stall_ms or 0)))  # The first is emphasised.
     events = "".join(_event_cost("", number, row) for number, row in repeated[:MEDIANS_MAX])
     return f'<div class="dkv"><p class="worst">{events}<a href="#dkv-events">Table of events</a></p></div>'
 
@@ -366,6 +386,7 @@ def extend(
     after_form: Callable[[], str],
     is_preparing: Callable[[], bool],
     before_form: Callable[[Mapping[str, str]], None] = lambda _: None,
+    limit_per_s: Callable[[], float | None] = lambda: None,
 ) -> None:
     """Add the section that ``current`` returns to the web UI, where it updates live, and to its report download.
 
@@ -374,6 +395,8 @@ def extend(
 
     While ``is_preparing``, as when keys are written first, Locust still calls itself ready or stopped. Its page would
     take that for the test's end and never ask again, so the page is told that users are spawning.
+
+    After a search, the rate in Locust's header is ``limit_per_s``. The last step's would be one that may have failed.
     """
     import flask  # A dependency of Locust. It must not be imported before Locust has patched the standard library.
 
@@ -383,8 +406,11 @@ def extend(
         elif response.status_code == 200 and flask.request.endpoint == "locust.index":
             live = f'<div id="dkv" data-route="{ROUTE}"></div>'
             response.set_data(with_section(response.get_data(as_text=True), live, "locust.css"))
-        elif response.status_code == 200 and flask.request.endpoint == "locust.request_stats" and is_preparing():
-            response.set_data(flask.json.dumps(response.json | {"state": "spawning"}))
+        elif response.status_code == 200 and flask.request.endpoint == "locust.request_stats":
+            if is_preparing():
+                response.set_data(flask.json.dumps(response.json | {"state": "spawning"}))
+            elif (rate_per_s := limit_per_s()) is not None:
+                response.set_data(flask.json.dumps(response.json | {"current_rps": rate_per_s}))
         elif response.status_code == 200 and flask.request.endpoint == START and response.json["success"]:
             gevent.sleep(START_S)
             if refusal := after_form():

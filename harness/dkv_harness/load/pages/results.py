@@ -36,11 +36,13 @@ from dkv_harness.load.pages.page import (
     document,
     event_medians,
     picture,
+    rates_section,
     requests_section,
     section,
     verdict_banner,
     worst_event,
 )
+from dkv_harness.load.verdict import answer
 from dkv_harness.load.verdict.differences import Subject
 from dkv_harness.load.verdict.verdict import FAILED, PASSED, Verdict
 from dkv_harness.report import fields, theme
@@ -59,7 +61,7 @@ from dkv_harness.results.measurements import (
     Sample,
 )
 from dkv_harness.results.plots import Curves, Line, Point
-from dkv_harness.results.record import Affects, Requests
+from dkv_harness.results.record import Requests
 from dkv_harness.results.recording import FIGURES, MANIFEST, RESULT, SAMPLES, RunFiles, encode_result, write_atomically
 from dkv_harness.results.request_log import RequestLog, title_of
 from dkv_harness.runtime.masking import masked
@@ -370,33 +372,8 @@ def _title(outcome: Outcome) -> str:
 
 
 def abstract(outcome: Outcome) -> str:
-    """Summarise the test in a sentence, for the report and for the index of all results."""
-    result = outcome.verdict.result
-    if result.limit:
-        found = limit.conclusion(outcome.verdict.steps) + record.mark(Affects.LIMIT, [result])
-        return f"Search for the {found}. The requirement was {result.limit.requirement}."
-    cell = outcome.cell
-    requests = result.all
-    load = f"{cell.offered_per_s:,} requests per second offered"
-    if not cell.offered_per_s:
-        load = counted(result.load.observed.users if result.load else cell.connections, "user")
-    verdict = outcome.verdict
-    if verdict.fleet:
-        load = f"{load}, {verdict.fleet}" if cell.offered_per_s else verdict.fleet
-    if users := verdict.differing(Subject.USERS):
-        load = f"{load}, {users}" if cell.offered_per_s or verdict.fleet else users
-    if keys := verdict.differing(Subject.KEYS):
-        load += f", {keys}"
-    nodes = verdict.differing(Subject.NODES) or counted(cell.nodes, "node")
-    duration = verdict.differing(Subject.TIME) or f"{result.duration_s:.0f} s"
-    p50, p99 = (wording.NOTHING if ms is None else wording.number(ms) for ms in map(requests.percentile_ms, (50, 99)))
-    rate_mark = record.mark(Affects.THROUGHPUT, [result])
-    mark = record.mark(Affects.LATENCY, [result])
-    return (
-        f"Locust on {nodes} for {duration}, {load}: "
-        f"{wording.number(requests.rate_per_s)}/s{rate_mark} succeeded, p50 {p50} ms{mark}, p99 {p99} ms{mark}, "
-        f"{requests.failed:,} of {requests.succeeded + requests.failed:,} failed."
-    )
+    """Summarise the test, for the report and for the index of all results."""
+    return " ".join(answer.sentences(outcome.verdict, outcome.cell))
 
 
 def _workload(outcome: Outcome) -> dict[str, str]:
@@ -429,6 +406,7 @@ def _facts(outcome: Outcome) -> Iterator[tuple[str, str]]:
         "definition": "; ".join(manifest.get("definition", {}).values()),
         "conditions": manifest.get("conditions"),
         "faults at the start": "; ".join(manifest.get(FAULTS) or ()),
+        "load generator": load.observed.generator if (load := outcome.verdict.load) else None,
         "through": manifest.get("load", {}).get("through"),
         **_workload(outcome),
         "reads": manifest.get("load", {}).get("reads") if outcome.verdict.plan.has_our_users else None,
@@ -458,6 +436,7 @@ def page(outcome: Outcome, images: dict[str, str], lacking: str = "") -> str:
         head += f"<p>The end of each node&#39;s log: {', '.join(links)}</p>"
     parts = [f'<header class="dkv">{head}</header>', verdict_banner(verdict)]
     parts.append(event_medians(verdict.event_rows) or worst_event(verdict.costs))
+    parts.append(rates_section(verdict.result))
     parts.append(requests_section(verdict.result))
     for stem, image in images.items():
         if stem == "timeline":

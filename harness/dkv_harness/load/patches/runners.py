@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 import locust.stats
-from gevent import getcurrent, monkey, sleep, spawn
+from gevent import Greenlet, GreenletExit, getcurrent, monkey, sleep, spawn
 from locust.env import Environment
 from locust.runners import STATE_INIT, Runner, WorkerRunner
 from locust.stats import StatsCSVFileWriter, StatsEntry
@@ -47,6 +47,7 @@ def install(before_connecting: Callable[[Any], None]) -> None:
 
     wrap(WorkerRunner, "connect_to_master", connect)
     wrap(Runner, "register_message", _register)
+    wrap(Runner, "quit", _quit)
     wrap(StatsCSVFileWriter, "stats_writer", _write_until_closed)
     # This indexes the modules. Locust's stop would do that, and add 0.1 s to the age of every open request.
     inspect.getmodule(inspect.currentframe())
@@ -55,6 +56,26 @@ def install(before_connecting: Callable[[Any], None]) -> None:
 def _register(inner: Method, runner: Any, msg_type: str, listener: Method, *more: Any, **options: Any) -> None:
     noted = RAISED.guarded(listener) if package_of(listener) == "dkv_harness" else RAISED.noting(LISTENER, listener)
     inner(runner, msg_type, noted, *more, **options)
+
+
+class _QuitForUser(Greenlet):  # type: ignore[misc]
+    """The greenlet that runs the runner's ``quit`` for the users that have called it."""
+
+
+def _quit(inner: Method, runner: Any) -> None:
+    """If a user calls ``quit``, run that in a greenlet of its own, and only once for several users.
+
+    It kills all users. Within a user's greenlet it could be killed too, and the test would never end.
+    """
+    caller = next(iter(getattr(getcurrent(), "args", ())), None)
+    if not (isinstance(caller, locust.User) and caller.greenlet is getcurrent()):
+        inner(runner)
+        return
+    if not getattr(runner, "dkv_quitting", None):  # A greenlet is true until it has ended.
+        runner.dkv_quitting = _QuitForUser.spawn(inner, runner)
+    if runner.environment.stop_timeout:  # Locust would wait for this user's task to end.
+        raise GreenletExit
+    runner.dkv_quitting.join()
 
 
 def _write_until_closed(inner: Method, writer: Any) -> None:
@@ -173,6 +194,8 @@ def is_stopped_by_locustfile() -> bool:
 
     It is false if a signal, a timer or the web UI stopped the test. Call it only from a ``test_stopping`` listener.
     """
+    if isinstance(getcurrent(), _QuitForUser):
+        return True
     outermost = ""
     is_in_runner = False
     for frame, _ in traceback.walk_stack(inspect.currentframe()):
@@ -180,7 +203,7 @@ def is_stopped_by_locustfile() -> bool:
         if is_in_runner and package not in ("locust", "dkv_harness", "gevent"):
             break
         is_in_runner |= package == "locust" and frame.f_code.co_name in ("stop", "quit")
-        if frame.f_globals is not wrap.__globals__ and package != "gevent":
+        if frame.f_globals is not wrap.__globals__ and frame.f_code is not _quit.__code__ and package != "gevent":
             outermost = frame.f_code.co_qualname
     return is_in_runner and outermost.endswith(("Runner.stop", "Runner.quit", "MasterRun._quit"))
 

@@ -35,10 +35,10 @@ from dkv_harness.load.fleet.shape import shape_of
 from dkv_harness.load.light import plain
 from dkv_harness.load.options import flags
 from dkv_harness.load.options.edits import Edits
-from dkv_harness.load.pacing import choices
+from dkv_harness.load.pacing import choices, limit
 from dkv_harness.load.pacing.limit import Step
 from dkv_harness.load.pacing.rise import HOLD_S, Rise
-from dkv_harness.load.pages import page
+from dkv_harness.load.pages import page, results
 from dkv_harness.load.patches import listeners, parts, runners
 from dkv_harness.load.patches.exits import is_success
 from dkv_harness.load.patches.raised import DEFECT, RAISED
@@ -51,12 +51,13 @@ from dkv_harness.load.roles.run_state import Run
 from dkv_harness.load.roles.run_timer import RunTimer
 from dkv_harness.load.roles.sending import SendingRun
 from dkv_harness.load.roles.workers import BRIEFING, EXCEPTIONS, LEDGER, MADE, RESET, Briefing, Workers
-from dkv_harness.load.verdict import blind_spots, differences, screen, so_far
+from dkv_harness.load.verdict import answer, blind_spots, differences, screen, so_far
 from dkv_harness.load.verdict.judging import Happened, fault_warnings, judge
 from dkv_harness.load.verdict.screen import Rank
 from dkv_harness.load.verdict.verdict import Cause, Reason, Verdict
 from dkv_harness.results import fleet_rows
 from dkv_harness.results.causes import Fault
+from dkv_harness.results.measurements import Cell
 from dkv_harness.results.record import Affects, Caveat
 from dkv_harness.runtime.masking import masked
 from dkv_harness.runtime.shared_clock import CLOCK
@@ -113,6 +114,8 @@ class CoordinatingRun(Run):
         self._concluded: list[str] = []
         """The conclusion that was printed for the last test."""
         self._is_kept = False
+        self._cell: Cell
+        """The load of the last test that was judged."""
         self._said = 0
         """The number of lines that were printed since the last report."""
         self._ending = RLock()
@@ -141,7 +144,14 @@ class CoordinatingRun(Run):
         if self.environment.web_ui:
             app = self.environment.web_ui.app
             parts.exit_without({*page.GUARDED_VIEWS} - {*(app.view_functions if app else ())})
-            page.extend(self.environment.web_ui, self.section, self._after_form, self._is_preparing, self._before_form)
+            page.extend(
+                self.environment.web_ui,
+                self.section,
+                self._after_form,
+                self._is_preparing,
+                self._before_form,
+                self._limit_per_s,
+            )
             runners.delay_timer(self.environment.web_ui, self._timer.wait_until_over)
         super().listen(hooks)
 
@@ -254,6 +264,13 @@ class CoordinatingRun(Run):
 
     def _is_preparing(self) -> bool:
         return self._phase is Phase.PREPARING
+
+    def _limit_per_s(self) -> float | None:
+        """Return the highest rate that held, if the last test was a search that is over."""
+        if self.is_running or self._is_page_cleared or not self._course.steps:
+            return None
+        held = limit.best(self._course.steps)
+        return held.rate_per_s if held else 0
 
     def _before_form(self, form: Mapping[str, str]) -> None:
         """Note the form of Start or Edit, which Locust is about to apply."""
@@ -539,6 +556,7 @@ class CoordinatingRun(Run):
         return replace(
             self._events.happened(self.ledger.frozen_s, self._stopped_s),
             steps=self._course.steps,
+            stages=self._course.stages,
             requests_by_locust=self.environment.stats.total.num_requests,
             troubles=[*self._all_troubles()],
             load=self._observer.finished(self.ledger, self._course),
@@ -578,6 +596,7 @@ class CoordinatingRun(Run):
         self._unprinted = [*screen.lines(Rank.FIGURES, ""), *lines, *crash_log]
         self._concluded = []
         self._is_kept = False
+        self._cell = self._cell_of_test()
         if self._keeper.must_keep(self._events):
             try:
                 self._keep(verdict, [line.text for line in lines])
@@ -588,9 +607,16 @@ class CoordinatingRun(Run):
         self.verdict = verdict
         self._faults = []
 
+    def _cell_of_test(self) -> Cell:
+        """``compare`` pairs runs by their cells, so a cell has the users that were asked for if not all started."""
+        observed = self._observer.record.observed
+        users = self._observer.spawned_users or self._observer.target_users
+        classes = [*observed.kv_classes, *observed.other_classes]
+        return results.cell_of(self.options, self.plan, classes, users, observed.nodes)
+
     def _keep(self, verdict: Verdict, lines: list[str]) -> None:
         rates = self._edits.rates if self._edits.rate_varies else ()
-        for page_line in self._keeper.keep(verdict, lines, self._events, rates, self._observer.spawned_users):
+        for page_line in self._keeper.keep(verdict, lines, self._events, rates, self._cell):
             self._unprinted += screen.lines(Rank.ALWAYS, page_line)
         self._is_kept = True
 
@@ -634,7 +660,11 @@ class CoordinatingRun(Run):
             return ""
         if self.verdict is not None:
             rows = self.verdict.costs
-            top = page.verdict_banner(self.verdict) + page.cause_line(self.verdict.result)
+            kept = self._keeper.path if self._is_kept else None
+            top = page.answer_line(answer.sentences(self.verdict, self._cell), kept)
+            top += page.verdict_banner(self.verdict)
+            top += page.cause_line(self.verdict.result)
+            top += page.rates_section(self.verdict.result)
         else:
             if self.is_running:
                 self._note_open_requests()

@@ -19,12 +19,11 @@ from dkv_harness.load.events.event_run import EventRun
 from dkv_harness.load.options import settings
 from dkv_harness.load.pacing.limit import Step
 from dkv_harness.load.pages import results
-from dkv_harness.load.patches.runners import runner_of
 from dkv_harness.load.roles.run_state import Run
 from dkv_harness.load.verdict.verdict import Verdict
 from dkv_harness.results import recording
 from dkv_harness.results.load_record import Observed
-from dkv_harness.results.measurements import CPU_LIMITER, FAULTS
+from dkv_harness.results.measurements import CPU_LIMITER, FAULTS, Cell
 from dkv_harness.runtime.masking import masked
 from dkv_harness.runtime.node_names import by_number
 
@@ -42,15 +41,12 @@ class Keeper:
         self._run = run
         self._out: Path | None = None
         self._manifest: dict[str, Any] = {}
+        self.path: Path | None = None
+        """The directory of the last run that was kept."""
         self._options_at_launch = dict(vars(run.options))
 
     def reserve(self) -> None:
-        """Save the results of a test, and yield a message with the path of each HTML page. Raises HarnessError and
-        OSError.
-
-        ``rates`` lists the request rates if the test had more than one. ``spawned_users`` is the highest number of
-        users that Locust finished starting.
-        """
+        """Create the directory of ``--dkv-out`` before the test starts. Raises ValueError."""
         given = self._run.options.dkv_out
         out = Path(given).absolute() if given else None
         if out and out != self._out:  # Later tests from the web UI go to ``out-2`` and so on.
@@ -85,11 +81,11 @@ class Keeper:
                 recording.add_step(results.free_place(self._out), step.record)
 
     def keep(
-        self, verdict: Verdict, summary: Sequence[str], events: EventRun, rates: Sequence[str], spawned_users: int
+        self, verdict: Verdict, summary: Sequence[str], events: EventRun, rates: Sequence[str], cell: Cell
     ) -> Iterator[str]:
         """Write the files of a test, and yield a line for each page. Raises HarnessError and OSError.
 
-        ``rates`` lists the rates of a test that had several, and ``spawned_users`` is as in ``Observer``.
+        ``rates`` lists the rates of a test that had several.
         """
         assert verdict.load is not None, "a test that ran has a record of its load"
         run = self._run
@@ -101,10 +97,6 @@ class Keeper:
         if (judged := events.judged) and judged.events:
             history = recorded_clients.keep(path / results.HISTORY, judged, system, events.seen().acts)
             yield f"history: {history}"
-        # ``compare`` pairs runs by their cells, so a cell has the users that were asked for if not all were started.
-        users = spawned_users or runner_of(run.environment).target_user_count
-        classes = [*observed.kv_classes, *observed.other_classes]
-        cell = results.cell_of(run.options, plan, classes, users, observed.nodes)
         manifest = self._manifest | self._settings(observed, rates)
         manifest[results.SETTINGS] = settings.of_test(
             run.options, self._options_at_launch, plan, verdict.load, run.environment.host, rates
@@ -116,6 +108,7 @@ class Keeper:
             system, cell, manifest, verdict, run.timeline, summary, listed, log, run.ledger.folded, logs
         )
         results.write(path, outcome)
+        self.path = path
         yield f"plots: {path / results.PAGE}"
 
     def _settings(self, observed: Observed, rates: Sequence[str]) -> dict[str, Any]:

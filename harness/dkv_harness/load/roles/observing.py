@@ -89,18 +89,18 @@ class Observer:
         )
 
     @property
-    def _target_users(self) -> int:
+    def target_users(self) -> int:
         return int(getattr(self._environment.runner, "target_user_count", 0))
 
     def count_users(self) -> int:
         """Note and return the number of Locust's users that run now."""
         running = int(runner_of(self._environment).user_count)
-        self._stopped.note(CLOCK.now_s(), self._target_users, running)
+        self._stopped.note(CLOCK.now_s(), self.target_users, running)
         self._note(users=max(self._observed.users, running), stopped_users=self._stopped.count)
         if self._observed.fleets:
             self._sizes.running = self._running_instances()
             self._note(instances=max(self._observed.instances, self._sizes.running))
-        self._ask(users=max(self._target_users, self._asked.users if self._asked.shape else 0))
+        self._ask(users=max(self.target_users, self._asked.users if self._asked.shape else 0))
         return running
 
     def _running_instances(self) -> int:
@@ -113,7 +113,7 @@ class Observer:
     def note_spawned(self, users: int) -> None:
         self.count_users()
         self.spawned_users = max(self.spawned_users, users)
-        self._completed_users = max(self._completed_users, self._target_users)
+        self._completed_users = max(self._completed_users, self.target_users)
         if self._observed.fleets and not self._asked.shape:  # A load shape changes the size every second.
             self._sizes.note_spawned(self._instances_among(runner_of(self._environment).target_user_classes_count))
 

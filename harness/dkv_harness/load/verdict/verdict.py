@@ -31,7 +31,7 @@ from dkv_harness.results import event_table, repetitions, stalls_by_name
 from dkv_harness.results.causes import Profile
 from dkv_harness.results.event_result import REST, WARM_UP, EventResult, numbered
 from dkv_harness.results.load_record import LoadRecord
-from dkv_harness.results.record import Affects, Caveat, FailureMessage, Result
+from dkv_harness.results.record import Affects, Caveat, FailureMessage, Result, StageResult, stage_table
 from dkv_harness.runtime.masking import masked
 from dkv_harness.runtime.terminal import clean, table
 
@@ -114,6 +114,7 @@ class Verdict:
     elections: int | None = None
     fleet: str = ""
     """The size and the rate of the test's fleets in words, or "" if it had none."""
+    stages: Sequence[StageResult] = ()
 
     def differing(self, subject: Subject) -> str:
         """Return the observed and the asked value, such as "6 of 500 users", or "" if they do not differ."""
@@ -162,12 +163,14 @@ class Verdict:
         stall_ms = max((cost.stall_ms for cost in self.costs[1:] if cost.stall_ms is not None), default=None)
         listed = self.costs[: len(self.plan.schedule) + 1] if self.plan.events else []
         windows = by_window.results(self.plan.terms, listed, self.evidence.requests())
+        why_not_light = self.load.observed.why_not_light if self.load else ""
         return msgspec.structs.replace(
             self.shown.latencies.result(self.shown.seconds),
             nodes=explained.by_node.record(explained.seconds, self.evidence.names, explained.latencies.reads),
             stall_ms=stall_ms,
             is_stall_endless=stall_ms == math.inf,
-            limit=limit.record(self.steps, self.plan.terms, diagnosis) if self.steps else None,
+            limit=limit.record(self.steps, self.plan.terms, diagnosis, why_not_light) if self.steps else None,
+            stages=tuple(self.stages),
             profile=self.profile,
             diagnosis=diagnosis,
             warnings=tuple(self._all_caveats),
@@ -243,6 +246,8 @@ class Verdict:
             *lines(Rank.NODES, *shares),
             *lines(Rank.REMARKS, window.generator_line()),
         ]
+        if self.stages:
+            found += lines(Rank.ALWAYS, "", *table(stage_table(self.stages), 1))
         if self.plan.finds_limit:
             by_rate = sorted(self.steps, key=lambda step: step.rate_per_s)
             found += lines(Rank.PRINTED, "", limit.HEAD, *map(limit.row, by_rate))
