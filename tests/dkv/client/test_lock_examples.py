@@ -21,8 +21,8 @@ def store():
     node.stop()
 
 
-def run_example(words, page="python-client.md", **names):
-    blocks = re.findall(r"```python\n(.*?)```", (DOCS / page).read_text(), re.DOTALL)
+def run_example(words, **names):
+    blocks = re.findall(r"```python\n(.*?)```", (DOCS / "python-client.md").read_text(), re.DOTALL)
     [code] = [block for block in blocks if words in block]
     exec(code, names)
     return names
@@ -70,7 +70,7 @@ async def test_the_executor_example_releases_the_lock_even_if_pool_threads_are_r
         return asyncio.wrap_future(next(threads).submit(function))
 
     monkeypatch.setattr(asyncio.get_running_loop(), "run_in_executor", run_in_next_thread)
-    process_order = run_example("def process_order", "old-versions.md")["process_order"]
+    process_order = run_example("def process_order")["process_order"]
     with Client(store.address, PATIENCE_S) as client:
         lock = client.lock("orders", ttl=600)
         for _ in range(2):
@@ -83,5 +83,8 @@ def test_a_rejected_release_points_to_the_upgrade_notes(store, two_threads):
     with Client(store.address, PATIENCE_S) as client:
         lock = client.lock("orders", ttl=600)
         first.submit(lock.acquire).result().release()
-        with second.submit(lock.acquire).result(), pytest.raises(BadArgument, match=r"stays held.*docs/upgrading\.md"):
+        with (
+            second.submit(lock.acquire).result(),
+            pytest.raises(BadArgument, match=r"stays held.*docs/python-client\.md"),
+        ):
             first.submit(lock.release).result()
