@@ -52,7 +52,7 @@ VERBS = {
 }
 """Part of the harness → whose users read its messages; of all others, those who start and break clusters."""
 CLUSTERS = tuple(name for name in verbs.commands if name not in {verb for named in VERBS.values() for verb in named})
-LOCUST = {"--exit-code-on-error", "--headless", "--host", "--json", "--processes", "--web-host"}
+LOCUST = {"--exit-code-on-error", "--headless", "--host", "--json", "--processes", "--web-login"}
 """Flags of its own that messages of the load test, and the verb that tells where it is, may name."""
 DOCKER = {"--device"}
 """Messages about a device that is closed say how a container gets it."""

@@ -17,6 +17,7 @@ from typing import Any
 import msgspec
 
 from dkv_harness.cluster.floods.flood import Tally
+from dkv_harness.cluster.verbs.repairs import with_current_name
 from dkv_harness.results.event_result import (
     COLUMNS,
     FAILED,
@@ -133,7 +134,7 @@ class _Kept(msgspec.Struct):
 def _row(document: Document, route_of: Callable[[str], Route]) -> EventResult:
     kept = msgspec.convert(document, _Kept)
     window = EventWindow(
-        kept.command,
+        with_current_name(kept.command),
         kept.from_s or 0,
         kept.at_s or 0,
         kept.to_s,

@@ -16,6 +16,7 @@ from typing import Any
 
 import msgspec
 
+from dkv_harness.cluster.verbs.repairs import with_current_name
 from dkv_harness.errors import Refused
 from dkv_harness.results import event_documents
 from dkv_harness.results.event_documents import Document
@@ -141,7 +142,8 @@ class _EventLine(msgspec.Struct):
 
 def _event_row(line: _EventLine) -> EventRow:
     number = msgspec.convert(line.cost.get("number"), int)
-    return EventRow(line.events, line.system, line.round, number, event_documents.from_whole(line.cost))
+    listed = msgspec.structs.replace(line.events, commands=tuple(map(with_current_name, line.events.commands)))
+    return EventRow(listed, line.system, line.round, number, event_documents.from_whole(line.cost))
 
 
 def _event_line(row: EventRow) -> _EventLine:
