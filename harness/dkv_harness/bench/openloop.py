@@ -88,7 +88,7 @@ class _JobSender:
                 loop.add(address, dial(address, CONNECT_S, None))
             cpu_before_s = cpu_s()
             began_s = time.monotonic()
-            loop.allowed = total
+            loop.allow(total)
             loop.set_rate(job.offered_per_s)
             while (loop.allowed or loop.open) and time.monotonic() < began_s + self._timeout_s:
                 loop.poll(LAST_ANSWERS_S)

@@ -12,11 +12,11 @@ from pathlib import Path
 from random import Random
 
 from dkv_harness.compare import comparison, pooling, settings, titles
-from dkv_harness.compare.rows import ComparedRow, Comparison, RowKind
+from dkv_harness.compare.rows import ComparedRow, Comparison, RowKind, of_failures
 from dkv_harness.errors import Refused
 from dkv_harness.measure.files import CSV, ROUNDS, SEARCH
-from dkv_harness.results import recording
-from dkv_harness.results.changes import DEFAULTS, Thresholds
+from dkv_harness.results import recording, whole_runs, wording
+from dkv_harness.results.changes import DEFAULTS, FAILED_UNIT, Thresholds
 from dkv_harness.results.recording import MANIFEST, Recording
 
 SAME_RATE = "the rounds had different rates: give both curves the same -- --dkv-rate"
@@ -96,9 +96,10 @@ def _of_value(a: Path, b: Path, rng: Random, thresholds: Thresholds) -> Iterator
     if before and after:
         found = comparison.compare(before, after, rng, thresholds)
         rates = {sample.cell.offered_per_s for sample in before.samples + after.samples}
-        if len(rates) > 1:  # Another generator finds another limit, from which the rounds get their rate.
-            is_expected = settings.generators_of(before) != settings.generators_of(after)
-            found = replace(found, undecided="" if is_expected and after.manifest["held"] else SAME_RATE)
+        if len(rates) > 1 and all(searches) and settings.generators_of(before) != settings.generators_of(after):
+            found = _at_other_rate(found)
+        elif len(rates) > 1:
+            found = replace(found, undecided=SAME_RATE)
         yield found
     if bool(searches[0]) != bool(searches[1]):
         yield Comparison(_named(a), _named(b), (), ("Only one of the curves has a limit.",))
@@ -106,6 +107,15 @@ def _of_value(a: Path, b: Path, rng: Random, thresholds: Thresholds) -> Iterator
         has_lost_run = any(not (run / MANIFEST).exists() for run in (*value.glob(SEARCH), *value.glob(ROUNDS)))
         if has_lost_run or not rounds:
             yield Comparison(_named(a), _named(b), (), (), f"a run of {name} has failed or was interrupted")
+
+
+def _at_other_rate(found: Comparison) -> Comparison:
+    """Judge the failures of rounds whose rates differ, because another load generator has found another limit."""
+    before, after = (whole_runs.recorded_failures([result.all for result in run.results]) for run in (found.a, found.b))
+    shown = [row for row in found.rows if row.unit != FAILED_UNIT]
+    failures = of_failures(RowKind.WORKLOAD, wording.ALL, wording.OURS, before, after)
+    undecided = "" if found.b.manifest["held"] else "B is a load test that failed"
+    return replace(found, rows=(*shown, *failures), undecided=undecided)
 
 
 def _joined(value: Path, pattern: str) -> Recording | None:

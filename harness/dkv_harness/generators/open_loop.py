@@ -25,6 +25,8 @@ from dkv_harness.generators.responses import READ_BYTES, Response, usual_reply
 from dkv_harness.generators.schedule import Schedule
 from dkv_harness.runtime import linux
 
+GATHER_SHARE = 0.2
+"""On average a request then waits for a tenth of its latency, which counts towards that latency."""
 _NOT_YET = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 
 
@@ -94,8 +96,8 @@ class OpenLoop[Request: OpenRequest]:
         self, sender: Sender[Request], *, open_max: int, dialling_max: int, timeout_s: float, tick_s_min: float
     ) -> None:
         self.open_max = open_max
-        self.allowed: float = math.inf
-        """How many more requests may begin."""
+        self.gather_s_max = 0.0
+        """How long due requests may wait to be sent together, if that is at most GATHER_SHARE of their latency."""
         self.open: dict[Request, _Stream[Request] | None] = {}
         """The requests in flight with their connections, in the order of ``until_s``."""
         self._sender = sender
@@ -108,7 +110,9 @@ class OpenLoop[Request: OpenRequest]:
         self._rate_per_s = 0.0
         self._full_s = -math.inf
         """The last time at which no further request could be in flight."""
-        self._ticked_s = 0.0
+        self._sent_s = 0.0
+        self._allowed = math.inf
+        self._answered: deque[tuple[Request, Response]] = deque()
         self._tick_timer = create_timer()
         self._expiry_timer = create_timer()
         self._poller = linux.open_poller()
@@ -123,38 +127,49 @@ class OpenLoop[Request: OpenRequest]:
     def connections(self, node: str) -> int:
         return self._pools[node].connections
 
+    @property
+    def allowed(self) -> float:
+        return self._allowed
+
+    def allow(self, count: float) -> None:
+        """Let this many more requests begin. While that is none, no request becomes due."""
+        self._allowed = count
+        if count and self._rate_per_s and self._schedule is None:
+            self._follow_rate()
+        elif not count and self._schedule:
+            self._pause()
+
     def set_rate(self, rate_per_s: float) -> int:
         """Change the rate. 0 pauses the load, and drops the overdue requests. Return how many were dropped."""
         if rate_per_s == self._rate_per_s:
             return 0
         self._rate_per_s = rate_per_s
-        first_s = monotonic()
-        if self._schedule is None:
-            self._schedule = Schedule(rate_per_s, first_s)
-        elif rate_per_s:
-            first_s = max(first_s, self._schedule.suspend(first_s) + 1 / rate_per_s)
-            self._schedule.resume(rate_per_s, first_s)
-        else:
-            dropped = min(self._schedule.overdue(self._ticked_s), self.allowed)
-            self._schedule = None
-            set_timer(self._tick_timer, math.inf)
-            return int(dropped)
-        set_timer(self._tick_timer, first_s, math.ceil(max(1 / rate_per_s, self._tick_s_min) * 1e9))
-        return 0
+        if rate_per_s and self._allowed:
+            self._follow_rate()
+            return 0
+        dropped = min(self._schedule.overdue(self._sent_s), self._allowed) if self._schedule else 0
+        self._pause()
+        return int(dropped)
 
     def poll(self, timeout_s: float = 0) -> None:
         """Handle the replies and timeouts, and then send what is due. Wait up to ``timeout_s`` for any of that."""
         is_due = len(self.open) >= self.open_max
         has_expired = False
         for descriptor, events in self._poller.poll(timeout_s):
-            if stream := self._streams.get(descriptor):
-                self._receive(stream) if events != select.POLLOUT else self._write_rest(stream)
+            stream = self._streams.get(descriptor)
+            if stream and events == select.POLLOUT:
+                self._write_rest(stream)
+            elif stream:
+                self._receive(stream)
             elif descriptor == self._tick_timer:
                 is_due = True
                 with suppress(BlockingIOError):
                     os.read(descriptor, 8)
             else:
                 has_expired = True
+        # Handling the replies after all system calls is faster, because those evict the CPU's caches.
+        while self._answered:
+            self._end(*self._answered.popleft())
         if has_expired:
             self._expire()
         if is_due and self._schedule:
@@ -188,17 +203,37 @@ class OpenLoop[Request: OpenRequest]:
         os.close(self._tick_timer)
         os.close(self._expiry_timer)
 
+    def _follow_rate(self) -> None:
+        """Begin the schedule, or continue it at the new rate. Its requests and the timer's ticks come together."""
+        period_s = 1 / self._rate_per_s
+        first_s = monotonic()
+        if self._schedule is None:
+            self._schedule = Schedule(self._rate_per_s, first_s)
+        else:
+            first_s = max(first_s, self._schedule.suspend(first_s) + period_s)
+            self._schedule.resume(self._rate_per_s, first_s)
+        set_timer(self._tick_timer, first_s, math.ceil(max(period_s, self._tick_s_min) * 1e9))
+
+    def _pause(self) -> None:
+        self._schedule = None
+        set_timer(self._tick_timer, math.inf)
+
     def _send_due(self, schedule: Schedule) -> None:
-        now_s = self._ticked_s = monotonic()
-        while self.allowed > 0:
-            if len(self.open) >= self.open_max:
-                self._full_s = now_s
-                return
-            due_s = schedule.take(now_s)
-            if due_s is None:
-                return
-            self.allowed -= 1
-            self._send(self._sender.begin(due_s, monotonic() - due_s if due_s > self._full_s else None))
+        """Make all due requests, and then send them. A node wakes at the first, and so finds more of them waiting."""
+        now_s = monotonic()
+        latency_s = len(self.open) / self._rate_per_s  # By Little's law.
+        if now_s - self._sent_s < min(self.gather_s_max, GATHER_SHARE * latency_s):
+            return
+        self._sent_s = now_s
+        room = min(self._allowed, self.open_max - len(self.open))
+        begun: list[Request] = []
+        while len(begun) < room and (due_s := schedule.take(now_s)) is not None:
+            begun.append(self._sender.begin(due_s, monotonic() - due_s if due_s > self._full_s else None))
+        for request in begun:
+            self._send(request)
+        if len(self.open) >= self.open_max:
+            self._full_s = now_s
+        self.allow(self._allowed - len(begun))
 
     def _send(self, request: Request) -> None:
         pool = self._pools[request.node]
@@ -278,7 +313,7 @@ class OpenLoop[Request: OpenRequest]:
             self._release(stream)
         else:
             self._drop(stream)
-        self._end(request, response)
+        self._answered.append((request, response))
 
     def _release(self, stream: _Stream[Request]) -> None:
         if waiting := stream.pool.waiting:

@@ -65,6 +65,8 @@ def moved(
             target = outages[source]
         elif source in unrecovered:
             target = source
+        elif target != source and target in outages:  # It was sent before the outage, and has ended in it.
+            target = outages[target]
         if target not in (source, WARM_UP, 0) and (target != REST or source in (WARM_UP, 0)):
             leaving[source][request.code, request.is_write] += count
             arriving[target][request.code, request.is_write] += count

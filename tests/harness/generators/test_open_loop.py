@@ -23,7 +23,7 @@ class Scene:
         self.servers, self.ended, self.lateness, self.dialled = [], [], [], []
         self.refusal = None
         self.loop = OpenLoop(self, open_max=open_max, dialling_max=2, timeout_s=timeout_s, tick_s_min=0.001)
-        self.loop.allowed = requests
+        self.loop.allow(requests)
         self.loop.set_rate(2_000)
 
     def begin(self, due_s, late_s):
@@ -147,7 +147,7 @@ def test_a_connection_that_the_server_ends_is_not_used_again(scene, reply):
     if reply == OK:
         played.servers[0].close()
     played.until(lambda: not played.loop.connections("a"))
-    played.loop.allowed = 1
+    played.loop.allow(1)
     assert played.read(1) == b"request"
 
 
@@ -182,3 +182,13 @@ def test_a_pause_drops_the_overdue_requests_and_tells_their_number(scene):
     played.until(lambda: played.ended)
     played.loop.poll(0.005)
     assert len(played.lateness) == 1
+
+
+def test_no_request_becomes_due_while_none_is_allowed(scene):
+    played = scene(1)
+    played.read(0)
+    time.sleep(0.01)
+    allowed_s = time.monotonic()
+    played.loop.allow(1)
+    played.read(1)
+    assert [*played.loop.open][1].due_s >= allowed_s

@@ -92,5 +92,11 @@ def test_the_reason_names_what_needs_the_users(why_not, tmp_path, given, reason)
     assert why_not(tmp_path, example(), **given) == reason
 
 
+@pytest.mark.parametrize(("name", "value"), [("proxy_host", "localhost"), ("default_headers", {"a": "b"})])
+def test_a_setting_of_locusts_own_class_needs_the_users(why_not, tmp_path, monkeypatch, name, value):
+    monkeypatch.setattr(f"locust.FastHttpUser.{name}", value)
+    assert why_not(tmp_path, example()) == "MixedUser has a proxy or headers of its own"
+
+
 def test_a_fixed_count_limits_the_requests_in_flight_and_so_needs_the_users(why_not, tmp_path):
     assert why_not(tmp_path, example().replace("weight = 4", "fixed_count = 2")) == "MixedUser has a fixed_count"

@@ -134,6 +134,22 @@ def test_slow_answers_are_no_outage(fault, end, failing, failed, folds):
     assert [row.failed for row in verdict.costs[1:]] == failed
 
 
+def test_a_slow_request_that_an_outage_has_caught_counts_for_that_outage_and_not_for_its_repair():
+    commands = {"slow-link all 200ms": (4, 8), "pause leader": (8, 10), "resume all": (10, 16)}
+    windows = [
+        EventWindow(command, from_s, from_s, to_s, done_s=from_s) for command, (from_s, to_s) in commands.items()
+    ]
+    ledger = Ledger(0)
+    ledger.keeps_requests = True
+    for sent_s in (tenth / 10 + 0.01 for tenth in range(10 * END_S)):
+        took_s, code = (3, "TIMEOUT") if 7.5 <= sent_s < 8.5 else (0.01 if sent_s < 4 else 0.6, "")
+        ledger.note(sent_s + took_s, took_s, "POST", "set", code)
+    ledger.advance(END_S)
+    happened = Happened([EventWindow("quiet", 1, 1, 4), *windows], Disturbances(4, [4, 8, 10]))
+    verdict = judge(ledger, happened, replace(plan_of("3.failures=0"), has_our_users=False))
+    assert [row.failed for row in verdict.costs[1:]] == [0, 10, 0]
+
+
 def test_a_request_that_hangs_since_just_before_an_event_counts_for_it():
     ledger = ledger_of([])
     ledger.users[""] = Users([Wait(7, END_S - 7, "GET", "look")])

@@ -16,7 +16,7 @@ import sys
 import gevent
 from dkv.client import Client
 from dkv_harness.load.dkv_users import KvUser
-from locust import HttpUser, User, task
+from locust import HttpUser, User, events, task
 """
 OURS = """
 class Ours(KvUser):
@@ -82,9 +82,14 @@ class Ours(KvUser):
             together.set()
         together.wait()
         self.environment.runner.quit()
+
+    def on_stop(self):
+        self.environment.runner.quit()
+
+events.test_stop.add_listener(lambda **_: print("STOPPED"))
 """
     code, told = locust(one_node, tmp_path, users, "-u4", "-r4", "--dkv-require=failures=0", "--dkv-out=run", *words)
-    assert (code, told.count("verdict: PASSED")) == (0, 1), told
+    assert (code, told.count("verdict: PASSED"), told.count("STOPPED")) == (0, 1, 1), told
     assert recording.read(tmp_path / "run").results[0].load.observed.ending == "locustfile"
 
 

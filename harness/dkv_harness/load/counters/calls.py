@@ -14,7 +14,6 @@ from collections.abc import Callable
 
 import locust
 from gevent import GreenletExit, getcurrent, sleep
-from locust.exception import StopUser
 
 from dkv_harness.load.counters.allowance import Allowance
 from dkv_harness.load.counters.ledger import Ledger, Wait
@@ -62,18 +61,22 @@ class Calls:
         if greenlet in self.silent:
             self.silent[greenlet] = time.perf_counter(), method, name
 
-    def wait_for_allowance(self) -> None:
-        """Wait until the current greenlet may begin a request. Once the test is over, a waiting user sends no more.
+    def wait_for_allowance(self) -> bool:
+        """Wait until the current greenlet may begin a request, and return whether that took any time.
 
-        Locust kills such a user. With a stop timeout it would wait for it, so the user stops by itself.
+        Once the test is over, a waiting user sends no more. Locust kills it. With a stop timeout Locust would wait
+        for it, so the user stops by itself.
         """
         allowance = self.allowance
         if allowance.limit == math.inf or self.ledger.closed_s < math.inf or getcurrent() in self.open:
-            return
+            return False
+        has_waited = False
         while allowance.ended + len(self.open) >= allowance.limit or self.ledger.is_stopping:
             if self.ledger.is_stopping and self.has_stop_timeout:
-                raise StopUser
+                raise GreenletExit
             sleep(ALLOWANCE_POLL_S)
+            has_waited = True
+        return has_waited
 
     def user_ended(self, greenlet: object) -> None:
         self.silent.pop(greenlet, None)

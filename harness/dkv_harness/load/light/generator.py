@@ -47,6 +47,12 @@ HANDSHAKES_MAX = 4
 
 A handshake costs as much as a hundred requests. Many at once would delay the replies, which calls for yet more.
 """
+GATHER_S_MAX = 0.005
+GATHER_S_PER_RATE = 5e-7
+"""At high rates, requests are sent in bursts: of up to 1 ms at 2,000 per second, and up to GATHER_S_MAX from 10,000 on.
+
+Near the limit, that takes a quarter less of the generator's CPU time. On shared cores it halves the p99.
+"""
 _READABLE = 1
 
 
@@ -92,7 +98,7 @@ class LightGenerator:
             timeout_s=run.options.dkv_timeout,
             tick_s_min=TICK_S_MIN,
         )
-        self._loop.allowed = CALLS.allowance.limit
+        self._loop.allow(CALLS.allowance.limit)
         self._greenlets = OwnGreenlets()
         self._greenlets.spawn(self._poll)
         self._greenlets.spawn(self._keep_current)
@@ -121,6 +127,7 @@ class LightGenerator:
         if users and users != self._users:
             self._users = users
             self._bounds = self._bounds_of(users)
+        self._loop.gather_s_max = min(GATHER_S_MAX, rate_per_s * GATHER_S_PER_RATE)
         self._ledger.window.counts["unsent"] += self._loop.set_rate(rate_per_s)
 
     def end_rate(self) -> None:
@@ -138,7 +145,7 @@ class LightGenerator:
         self._tally.flush()
         self._ledger.window.counts[LIGHT] += self._begun
         self._begun = 0
-        self._loop.allowed = max(0, CALLS.allowance.limit - CALLS.allowance.ended - self.open_count)
+        self._loop.allow(max(0, CALLS.allowance.limit - CALLS.allowance.ended - self.open_count))
 
     def close(self) -> None:
         """Stop for good. A request that is still in flight counts as unanswered."""

@@ -43,6 +43,8 @@ def _reasons(environment: Environment, plan: flags.Plan, users: Iterable[Any]) -
     for user in users:
         if not _is_unchanged(user):
             yield f"{user.__name__} is not one of dkv's own users of get, set and delete"
+        elif user.proxy_host or user.default_headers:
+            yield f"{user.__name__} has a proxy or headers of its own"
         elif user.fixed_count:
             yield f"{user.__name__} has a fixed_count"
     if listeners.has_others_of_requests(environment.events.request):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import math
+import sys
 import time
 import traceback
 from collections import Counter
@@ -13,6 +14,7 @@ from typing import Any
 import locust.stats
 from gevent import Greenlet, GreenletExit, getcurrent, monkey, sleep, spawn
 from locust.env import Environment
+from locust.exception import StopUser
 from locust.runners import STATE_INIT, Runner, WorkerRunner
 from locust.stats import StatsCSVFileWriter, StatsEntry
 
@@ -20,6 +22,7 @@ from dkv_harness.load.patches.parts import wrap
 from dkv_harness.load.patches.raised import LISTENER, RAISED, package_of
 
 Method = Callable[..., Any]
+_USER_RUN = locust.User.run.__code__
 TICK_S = 1.0
 """How often Locust calls the ``tick`` method of a load shape."""
 POLL_S = 0.01
@@ -67,12 +70,13 @@ def _quit(inner: Method, runner: Any) -> None:
 
     It kills all users. Within a user's greenlet it could be killed too, and the test would never end.
     """
-    caller = next(iter(getattr(getcurrent(), "args", ())), None)
-    if not (isinstance(caller, locust.User) and caller.greenlet is getcurrent()):
+    if not any(frame.f_code is _USER_RUN for frame, _ in traceback.walk_stack(inspect.currentframe())):
         inner(runner)
         return
     if not getattr(runner, "dkv_quitting", None):  # A greenlet is true until it has ended.
         runner.dkv_quitting = _QuitForUser.spawn(inner, runner)
+    if isinstance(sys.exception(), (GreenletExit, StopUser)):  # The user is in its ``on_stop``, for which Locust waits.
+        return
     if runner.environment.stop_timeout:  # Locust would wait for this user's task to end.
         raise GreenletExit
     runner.dkv_quitting.join()

@@ -591,7 +591,8 @@ class CoordinatingRun(Run):
         if verdict.window.counts[missing_credentials.COUNT]:
             advice = missing_credentials.advice(self.access, self.cluster.run_dir_of_credentials)
             verdict = replace(verdict, caveats=[*verdict.caveats, Caveat(advice)])
-        lines = summary.of_test(self, verdict, rate_varies=self._edits.rate_varies)
+        verdict = replace(verdict, rate_varies=self._edits.rate_varies)
+        lines = summary.of_test(self, verdict)
         crash_log = summary.of_first_crash(self, self._events.seen().crashes)
         self._unprinted = [*screen.lines(Rank.FIGURES, ""), *lines, *crash_log]
         self._concluded = []

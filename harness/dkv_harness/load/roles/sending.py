@@ -9,7 +9,7 @@ import os
 import signal
 import time
 import uuid
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, cast
@@ -123,7 +123,7 @@ class SendingRun(Run):
             self._why_not_light = self._why_not_plain()
             if not self._why_not_light:
                 self.light = LightGenerator(self, self._pauses)
-                _interrupt_between_greenlets()
+                _replace_sigint(signal.default_int_handler, _interrupt_between_greenlets)
 
     def _first_allowance(self) -> float:
         return self.plan.requests or 0
@@ -237,6 +237,7 @@ class SendingRun(Run):
             if light := self.light:
                 self.light = None
                 light.close()
+                _replace_sigint(_interrupt_between_greenlets, signal.default_int_handler)
 
     def _await_answers(self) -> None:
         """Wait until each open request of dkv's users has been answered or has timed out.
@@ -297,8 +298,7 @@ class WorkerRun(SendingRun):
         runner_of(environment).register_message(ALLOW, lambda msg, **_: self._allow(msg.data))
         if getattr(self.options, "processes", None):
             spawn(self._quit_with_parent, os.getppid())
-            if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
-                signal.signal(signal.SIGINT, self._defer_interrupt)
+            _replace_sigint(signal.default_int_handler, self._defer_interrupt)
 
     def listen(self, hooks: Any) -> None:
         super().listen(hooks)
@@ -406,15 +406,16 @@ class WorkerRun(SendingRun):
         runner_of(self.environment).quit()
 
 
-def _interrupt_between_greenlets() -> None:
-    """Keep the next Ctrl-C from striking within the light generator, which then could not await its last answers."""
+def _replace_sigint(old: Callable[..., object], new: Callable[..., object]) -> None:
+    """Replace the handler of Ctrl-C, unless it is not ``old``. A locustfile may have its own."""
+    if signal.getsignal(signal.SIGINT) is old:
+        signal.signal(signal.SIGINT, new)
 
-    def interrupt(*_: object) -> None:
-        signal.signal(signal.SIGINT, signal.default_int_handler)
-        _interrupt_main_greenlet()
 
-    if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
-        signal.signal(signal.SIGINT, interrupt)
+def _interrupt_between_greenlets(*_: object) -> None:
+    """Handle the first Ctrl-C so that it does not strike within the light generator, which must await its answers."""
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    _interrupt_main_greenlet()
 
 
 def _interrupt_main_greenlet() -> None:

@@ -21,7 +21,7 @@ from dkv_harness.runtime.terminal import clean
 LOG_LINES = 5
 
 
-def of_test(run: Run, verdict: Verdict, *, rate_varies: bool) -> list[Line]:
+def of_test(run: Run, verdict: Verdict) -> list[Line]:
     """Return the summary lines of a finished test: the headline, and the tables of requests and nodes.
 
     For a test without a fixed rate (a closed loop), they also name the bottleneck.
@@ -35,7 +35,7 @@ def of_test(run: Run, verdict: Verdict, *, rate_varies: bool) -> list[Line]:
     addresses = () if run.foreign else run.cluster.addresses
     answered = run.ledger.measured.timeline.shares
     shares = answered.lines(addresses, run.cluster.names(), profile_text.tails(verdict.result))
-    lines = verdict.ranked_figures(cluster, shares, rate_varies=rate_varies)
+    lines = verdict.ranked_figures(cluster, shares)
     window = verdict.window
     if run.plan.is_closed_loop and window.user_s and not window.latencies.failed_with(NO_FILES):
         lines += screen.lines(Rank.REMARKS, _bottleneck(run, verdict, observed))

@@ -155,8 +155,8 @@ class KvUser(FastHttpUser):
         Each operation does that by itself, unless it is given the result.
         """
         began_s = self._wait_until_due()
-        CALLS.wait_for_allowance()
-        return Turn(began_s if self.run_of.pacer else time.perf_counter())
+        has_waited = CALLS.wait_for_allowance()
+        return Turn(time.perf_counter() if has_waited else began_s)
 
     def _wait_until_due(self) -> float:
         pacer = self.run_of.pacer

@@ -42,6 +42,8 @@ def _whole_test(verdict: Verdict, cell: Cell) -> str:
     result = verdict.result
     requests = result.all
     load = f"{cell.offered_per_s:,} requests per second offered"
+    if verdict.rate_varies:
+        load = f"{verdict.window.due / verdict.window.seconds:,.0f} requests per second offered on average"
     if not cell.offered_per_s:
         load = counted(result.load.observed.users if result.load else cell.connections, "user")
     if verdict.fleet:

@@ -115,6 +115,8 @@ class Verdict:
     fleet: str = ""
     """The size and the rate of the test's fleets in words, or "" if it had none."""
     stages: Sequence[StageResult] = ()
+    rate_varies: bool = False
+    """Whether the test has had several rates, by a ramp or by an edit."""
 
     def differing(self, subject: Subject) -> str:
         """Return the observed and the asked value, such as "6 of 500 users", or "" if they do not differ."""
@@ -212,13 +214,13 @@ class Verdict:
             return 2  # Locust's own code for that.
         return 0 if self.held else self.code_on_error or 1
 
-    def figures(self, cluster: str, shares: Sequence[str], *, rate_varies: bool = False) -> list[str]:
+    def figures(self, cluster: str, shares: Sequence[str]) -> list[str]:
         """Return the lines that summarise the whole test. They are those of ``ranked_figures``, without the display
         priorities.
         """
-        return [line.text for line in self.ranked_figures(cluster, shares, rate_varies=rate_varies)]
+        return [line.text for line in self.ranked_figures(cluster, shares)]
 
-    def ranked_figures(self, cluster: str, shares: Sequence[str], *, rate_varies: bool = False) -> list[Line]:
+    def ranked_figures(self, cluster: str, shares: Sequence[str]) -> list[Line]:
         """Return the lines about the test as a whole. ``shares`` is the table of requests by node."""
         result = self.result
         window = self.shown
@@ -227,7 +229,7 @@ class Verdict:
             rate_per_s = self._shown_step.rate_per_s
             shares = ()
         loop = f"open loop, {rate_per_s:,.10g} per second offered" if rate_per_s else "closed loop"
-        if rate_varies:
+        if self.rate_varies:
             loop = f"open loop, {window.due / window.seconds:,.0f} per second offered on average"
         if self.fleet:
             loop = f"{loop}, {self.fleet}" if rate_per_s else self.fleet
