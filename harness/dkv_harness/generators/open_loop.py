@@ -16,7 +16,7 @@ from collections import defaultdict, deque
 from contextlib import suppress
 from itertools import takewhile
 from time import monotonic
-from typing import Protocol
+from typing import Final, Protocol
 
 from dkv.client.transport import trust
 from dkv.client.transport.http1 import ReplyReader
@@ -25,9 +25,9 @@ from dkv_harness.generators.responses import READ_BYTES, Response, usual_reply
 from dkv_harness.generators.schedule import Schedule
 from dkv_harness.runtime import linux
 
-GATHER_SHARE = 0.2
+GATHER_SHARE: Final = 0.2
 """On average a request then waits for a tenth of its latency, which counts towards that latency."""
-_NOT_YET = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
+_NOT_YET: Final = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 
 
 class OpenRequest:

@@ -3,17 +3,17 @@
 import json
 import re
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Final
 
 from dkv import slots
 from dkv.client.transport.http1 import ReplyReader
 from dkv.protocol import invitations
 
-READ_BYTES = 64 * 1024
+READ_BYTES: Final = 64 * 1024
 
-_USUAL = re.compile(rb"HTTP/1\.1 ([2-5]\d\d) [^\r]*\r\nContent-Type: [^\r]*\r\nContent-Length: (\d{1,9})\r\n")
-_INVITATION = f"\r\n{invitations.HEADER}: ".encode()
-_SHARDS = f"\r\n{slots.HEADER}: ".encode()
+_USUAL: Final = re.compile(rb"HTTP/1\.1 ([2-5]\d\d) [^\r]*\r\nContent-Type: [^\r]*\r\nContent-Length: (\d{1,9})\r\n")
+_INVITATION: Final = f"\r\n{invitations.HEADER}: ".encode()
+_SHARDS: Final = f"\r\n{slots.HEADER}: ".encode()
 
 
 class Response:
@@ -100,11 +100,13 @@ def usual_reply(data: bytes) -> Response | None:
     take a fifth of a request's CPU time.
     """
     begun = _USUAL.match(data)
-    end = data.find(b"\r\n\r\n")
-    if begun is None or end < 0 or len(data) != end + 4 + int(begun[2]):
+    if begun is None:
         return None
-    head = data[: end + 2]
-    if b"close" in head:
+    status, length = begun.groups()
+    body_at = data.find(b"\r\n\r\n") + 4
+    if body_at < 4 or len(data) != body_at + int(length) or data.find(b"close", 0, body_at) >= 0:
         return None
-    shards = head.partition(_SHARDS)[2].partition(b"\r")[0].decode("latin-1") if _SHARDS in head else ""
-    return Response(int(begun[1]), data[end + 4 :], data, shards)
+    shards = ""
+    if (shards_at := data.find(_SHARDS, 0, body_at)) >= 0:
+        shards = data[shards_at + len(_SHARDS) : body_at].partition(b"\r")[0].decode("latin-1")
+    return Response(200 if status == b"200" else int(status), data[body_at:], data, shards)

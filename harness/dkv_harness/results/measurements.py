@@ -32,9 +32,7 @@ A result that is not listed has version 1. Increase a result's version when its 
 compares two results only if their versions are equal.
 """
 LIMIT_GAP = 1.15
-"""The search for the highest rate ends when the lowest failing rate is at most LIMIT_GAP times the highest passing one.
-Repeated runs differ by that much anyway.
-"""
+"""The factor by which the results of two equal searches for the highest rate differ by chance."""
 
 
 class Loop(StrEnum):

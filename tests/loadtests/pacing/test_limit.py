@@ -40,8 +40,8 @@ def test_the_found_maximum_rate_is_just_below_the_true_capacity(capacity: int) -
 
 def test_the_search_doubles_the_rate_until_a_step_fails_and_then_bisects() -> None:
     steps = searched(2_600)
-    assert [step.rate_per_s for step in steps] == [500, 1_000, 2_000, 4_000, 3_000, 2_500, 2_750]
-    assert limit.conclusion(steps) == "limit: 2,500 requests per second held, 2,750 did not"
+    assert [step.rate_per_s for step in steps] == [500, 1_000, 2_000, 4_000, 3_000, 2_500, 2_750, 2_625]
+    assert limit.conclusion(steps) == "limit: 2,500 requests per second held, 2,625 did not"
     assert (
         "ended before the search did" in verdict_of(Plan(500, finds_limit=True), Window(0), steps=steps[:3]).warnings[0]
     )
@@ -129,7 +129,7 @@ def test_the_search_names_the_bottleneck_when_requests_wait_for_a_free_user(
     else:
         window.counts["queued"] = 1_000
     terms = parse_requirement("p99<1s")
-    steps = [limit.judged(1_000, second(1_000, usual_ms * 1_000), terms), limit.judged(1_125, window, terms)]
+    steps = [limit.judged(1_000, second(1_000, usual_ms * 1_000), terms), limit.judged(1_062, window, terms)]
     assert limit.limited_by(steps).startswith(cause)
 
 

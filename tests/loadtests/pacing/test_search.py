@@ -19,7 +19,7 @@ class World:
     """Stands for the clock, the run and its rates. Users take 0.3 s to start."""
 
     def __init__(self, paused):
-        self.options = SimpleNamespace(dkv_step_time=2, dkv_timeout=5)
+        self.options = SimpleNamespace(dkv_step_time=5, dkv_timeout=5)
         self.ledger = Ledger(0)
         self.queue = Queue(paused)
         self.open = deque()
@@ -91,11 +91,10 @@ def test_the_last_report_of_a_dead_worker_neither_fails_nor_delays_later_steps(m
     first = next(search)
     world.ledger.users["dead"] = Users([Wait(world.now_s - 0.5, 0.5, "POST", "kv:get")] * 20, starting=1)
     assert limit.best([first, *search]).rate_per_s == CAPACITY_PER_S
-    assert world.now_s < 30
+    assert world.now_s < 60
 
 
 def test_a_hopeless_step_ends_early_and_the_others_take_their_whole_time(monkeypatch):
     world = World(0)
-    world.options.dkv_step_time = 5
     seconds = {step.rate_per_s: round(step.window.seconds) for step in steps_in(world, monkeypatch)}
     assert (seconds[CAPACITY_PER_S], seconds[400]) == (5, 2)

@@ -5,7 +5,7 @@ Locust's users and the light generator both use it, so they ask the same nodes. 
 
 from contextlib import suppress
 from time import monotonic
-from typing import Protocol
+from typing import Final, Protocol
 
 from dkv.client.kernel.choice import HOPS_MAX
 from dkv.client.kernel.nodes import Nodes, parse_address
@@ -22,9 +22,9 @@ SPARE_CONNECTIONS = 2
 
 The surplus is needed because some nodes answer more slowly than others.
 """
-LEADERS_LEVELS = ("weak", "strong")
+LEADERS_LEVELS: Final = ("weak", "strong")
 """The levels of the reads that only a leader serves."""
-_INVITED = {invitations.HEADER.lower(): "1"}
+_INVITED: Final = {invitations.HEADER.lower(): "1"}
 
 
 class RoutedCluster(Protocol):

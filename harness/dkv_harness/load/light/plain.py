@@ -5,7 +5,7 @@ Invariant: no code of a locustfile can tell the difference. So none of it may ru
 
 from collections.abc import Iterable, Iterator
 from types import FunctionType
-from typing import Any
+from typing import Any, Final
 
 from locust.env import Environment
 
@@ -15,7 +15,7 @@ from dkv_harness.load.pacing import choices
 from dkv_harness.load.patches import listeners
 from dkv_harness.load.patches.raised import package_of
 
-OPERATIONS = ("get", "set", "delete")
+OPERATIONS: Final = ("get", "set", "delete")
 SETTINGS = frozenset(("abstract", "fixed_count", "host", "max_redirects", "takes_workload", "tasks", "weight"))
 """The attributes that dkv's user classes have, or get from Locust's page."""
 

@@ -6,6 +6,7 @@ Locust's ``request`` event and its listeners would cost more than sending the re
 import math
 import time
 from collections import Counter, defaultdict
+from typing import Final
 
 from locust.stats import RequestStats
 
@@ -16,8 +17,8 @@ from dkv_harness.load.counters.ledger import Ledger
 from dkv_harness.load.patches import runners
 from dkv_harness.runtime.shared_clock import CLOCK
 
-METHOD = "POST"
-BATCH_S = 0.1
+METHOD: Final = "POST"
+BATCH_S: Final = 0.1
 """The longest time that a success waits to be counted. A worker's report takes longer to reach its master."""
 
 

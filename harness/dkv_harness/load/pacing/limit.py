@@ -31,7 +31,6 @@ from dkv_harness.load.counters.requirement import (
 from dkv_harness.load.counters.window import Window
 from dkv_harness.results import wording
 from dkv_harness.results.causes import Diagnosis, Limiter
-from dkv_harness.results.measurements import LIMIT_GAP
 from dkv_harness.results.record import Limit, SearchStep
 
 FIRST_PER_S = 500
@@ -41,7 +40,8 @@ USUAL_FAILURES = "failures<0.1%"
 It applies to the requests for which ``--dkv-require`` sets no ``failures`` limit.
 """
 USUAL_REQUIREMENT = f"p99<100ms,{USUAL_FAILURES}"
-GAP = LIMIT_GAP
+GAP = 1.075
+"""The search ends when the lowest failing rate is at most GAP times the highest passing one, which it reports."""
 FAILED_MAX = 5
 """The search ends after this many failed rates, since each overloads the cluster. Five are enough to halve the first
 rate down to a sixteenth.
