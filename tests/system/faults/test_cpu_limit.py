@@ -118,4 +118,4 @@ def test_the_cpu_limit_survives_a_cluster_restart_until_it_is_set_to_zero(testbe
     wait_until(lambda: facts(testbed, "cpu_limit") == [0.08])
     testbed.down()
     assert "CPU limit" not in testbed.verb("up", "-d", "--cpu", "0")
-    assert "cpu" not in json.loads((testbed.run_dir.path / "cluster.json").read_text())
+    assert json.loads((testbed.run_dir.path / "cluster.json").read_text())["cpu"] == 0

@@ -66,6 +66,36 @@ def test_a_test_ends_after_its_requests_and_has_a_verdict(one_node, tmp_path, us
     assert 77 <= made <= 77 + beyond
 
 
+@pytest.mark.parametrize(
+    ("kind", "call"), [("KvUser", "self.get('a', name=name)"), ("HttpUser", "self.client.get('/livez', name=name)")]
+)
+def test_a_task_that_outlasts_the_test_sends_no_request_too_many_but_on_stop_does(one_node, tmp_path, kind, call):
+    users = f"""
+from gevent.event import Event
+
+stopping = Event()
+events.test_stopping.add_listener(lambda **_: stopping.set())
+
+class Ours({kind}):
+    def call(self, name):
+        {call}
+
+    @task
+    def work(self):
+        self.call("first")
+        stopping.wait()
+        self.call("late")
+
+    def on_stop(self):
+        self.call("on_stop")
+        gevent.spawn(self.call, "on_stop").get()
+"""
+    code, told = locust(one_node, tmp_path, users, "-u2", "-r2", "--dkv-requests=2", "--stop-timeout=60")
+    assert code == 0, told
+    made = {row["name"]: row["num_requests"] for row in json.loads((tmp_path / "all.json").read_text())}
+    assert made == {"first": 2, "on_stop": 4}
+
+
 @pytest.mark.parametrize("words", [(), ("--stop-timeout=60",)])
 def test_a_test_ends_if_all_its_users_quit_at_once(one_node, tmp_path, words):
     users = """

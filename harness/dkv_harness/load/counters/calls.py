@@ -14,6 +14,7 @@ from collections.abc import Callable
 
 import locust
 from gevent import GreenletExit, getcurrent, sleep
+from locust.exception import StopUser
 
 from dkv_harness.load.counters.allowance import Allowance
 from dkv_harness.load.counters.ledger import Ledger, Wait
@@ -61,22 +62,28 @@ class Calls:
         if greenlet in self.silent:
             self.silent[greenlet] = time.perf_counter(), method, name
 
-    def wait_for_allowance(self) -> bool:
+    def wait_for_allowance(self, of_user: object) -> bool:
         """Wait until the current greenlet may begin a request, and return whether that took any time.
 
         Once the test is over, a waiting user sends no more. Locust kills it. With a stop timeout Locust would wait
-        for it, so the user stops by itself.
+        for it, so the user stops by itself. Only tasks are held then, which run in the user's own greenlet
+        (``of_user``): requests of ``on_stop`` and of listeners pass.
         """
-        allowance = self.allowance
-        if allowance.limit == math.inf or self.ledger.closed_s < math.inf or getcurrent() in self.open:
+        if self.allowance.limit == math.inf or getcurrent() in self.open:
+            return False
+        is_over = self.ledger.closed_s < math.inf
+        if is_over and not (self._is_allowance_used() and _runs_tasks(of_user)):
             return False
         has_waited = False
-        while allowance.ended + len(self.open) >= allowance.limit or self.ledger.is_stopping:
+        while self._is_allowance_used() or self.ledger.is_stopping:
             if self.ledger.is_stopping and self.has_stop_timeout:
                 raise GreenletExit
             sleep(ALLOWANCE_POLL_S)
             has_waited = True
         return has_waited
+
+    def _is_allowance_used(self) -> bool:
+        return self.allowance.ended + len(self.open) >= self.allowance.limit
 
     def user_ended(self, greenlet: object) -> None:
         self.silent.pop(greenlet, None)
@@ -138,6 +145,11 @@ def wait_of(call: tuple[float, str, Name]) -> Wait:
     began_s, method, name = call
     age_s = time.perf_counter() - began_s
     return Wait(CLOCK.now_s() - age_s, age_s, str(method), str(name() if callable(name) else name))
+
+
+def _runs_tasks(of_user: object) -> bool:
+    """Whether this is the user's greenlet, and not in ``on_stop``, which Locust calls while it handles the stop."""
+    return getcurrent() is of_user and not isinstance(sys.exception(), GreenletExit | StopUser)
 
 
 def speaks_http(user_class: type) -> bool:

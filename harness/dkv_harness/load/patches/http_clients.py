@@ -37,13 +37,14 @@ def _request(
     **options: Any,
 ) -> Any:
     called = name or getattr(session, "request_name", None) or partial(_name, session, url, options.get("params"))
+    of_user = getattr(session.user, "greenlet", None)
     if session.user is not None:
-        CALLS.wait_for_allowance()
+        CALLS.wait_for_allowance(of_user)
     CALLS.open.setdefault(getcurrent(), (perf_counter(), method, called))
     try:
         response = inner(session, method, url, name, *more, **options)
     except GreenletExit as error:
-        CALLS.killed(error, getattr(session.user, "greenlet", None))
+        CALLS.killed(error, of_user)
         raise
     finally:
         CALLS.close()

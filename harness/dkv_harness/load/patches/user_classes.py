@@ -64,5 +64,5 @@ def _wait(inner: Method, tasks: Any) -> None:
     before = CALLS.silent.pop(getcurrent(), None) if CALLS.silent else None
     inner(tasks)
     if before:
-        CALLS.wait_for_allowance()  # dkv cannot see where this user's requests begin, so its whole task waits.
+        CALLS.wait_for_allowance(getcurrent())  # dkv cannot see where its requests begin, so its whole task waits.
         CALLS.silent[getcurrent()] = time.perf_counter(), *before[1:]

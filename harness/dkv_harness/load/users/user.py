@@ -155,7 +155,7 @@ class KvUser(FastHttpUser):
         Each operation does that by itself, unless it is given the result.
         """
         began_s = self._wait_until_due()
-        has_waited = CALLS.wait_for_allowance()
+        has_waited = CALLS.wait_for_allowance(self.greenlet)
         return Turn(time.perf_counter() if has_waited else began_s)
 
     def _wait_until_due(self) -> float:
