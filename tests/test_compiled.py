@@ -16,6 +16,8 @@ import dkv
 ROOT = Path(__file__).parent.parent
 BUILD = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["hatch"]["build"]
 MODULES = BUILD["targets"]["wheel"]["hooks"]["custom"]["modules"]
+IMPORTABLE = [module for module in MODULES if not module.startswith("dkv_harness.load.light.")]
+"""The light generator imports Locust, which would patch the standard library of the tests' process."""
 NEVER_DECODED = {"Form", "Judged", "Payload", "WatchPlan"}
 """Structs that only carry values within a node, so that nothing reads the types of their fields."""
 LAZY = {"chain", "filter", "islice", "iter", "map", "zip"}
@@ -74,7 +76,7 @@ def test_compiled_modules_avoid_constructs_that_mypyc_treats_differently() -> No
     found = [f"{module}: {trap}" for module in MODULES for trap in traps(tree_of(module))]
     found += [
         f"{module}: it is not {dkv.FORM}"
-        for module in MODULES
+        for module in IMPORTABLE
         if importlib.import_module(module).__file__.endswith(".so") != (dkv.FORM == "compiled")
     ]
     assert not found, "\n".join(found)
@@ -82,7 +84,7 @@ def test_compiled_modules_avoid_constructs_that_mypyc_treats_differently() -> No
 
 @pytest.mark.slow
 def test_each_module_names_its_own_file_so_that_a_traceback_prints_without_a_warning() -> None:
-    for module in map(importlib.import_module, MODULES):
+    for module in map(importlib.import_module, IMPORTABLE):
         assert Path(module.__file__).is_file()
         assert module.__loader__ == module.__spec__.loader
 
@@ -110,7 +112,7 @@ def test_the_check_detects_each_construct_that_mypyc_treats_differently(source: 
 def test_exceptions_defined_in_compiled_modules_are_safe_to_garbage_collect() -> None:
     """A native subclass of a Python exception has its attributes and its weak references in one slot. The process ends
     with a segmentation fault when the collector finds such an error in a cycle."""
-    for module in MODULES:
+    for module in IMPORTABLE:
         for each in tree_of(module).body:
             kind = getattr(importlib.import_module(module), each.name) if isinstance(each, ast.ClassDef) else None
             if kind is not None and issubclass(kind, BaseException) and kind.__base__.__module__ != "builtins":
