@@ -30,5 +30,6 @@ def fakes() -> Iterator[dict[str, FakeFaultPort]]:
 @pytest.fixture
 def ports(fakes: dict[str, FakeFaultPort]) -> FaultPorts:
     """Their clients; a node that is not among them has no fault port."""
-    facts = [{"name": name, "fault": fake.address, "running": True, "pid": os.getpid()} for name, fake in fakes.items()]
+    process = {"running": True, "pid": os.getpid(), "cpu_share": 1}
+    facts = [{"name": name, "fault": fake.address, **process} for name, fake in fakes.items()]
     return FaultPorts(lambda: facts)
