@@ -40,24 +40,24 @@ def test_the_help_lists_each_command_once_with_a_full_sentence(path: str) -> Non
     group, listed = command_at(path), help_of(path).partition("Options:")[2]
     rows = re.findall(r"^  ([a-z][a-z-]*)  +(.*(?:\n    .*)*)", listed, re.MULTILINE)
     assert sorted(name for name, _ in rows) == sorted(
-        {*group.list_commands(click.Context(group))} - {each.synonym for each in DEFINITIONS}
+        {*group.list_commands(click.Context(group))} - {name for each in DEFINITIONS for name in each.other_names}
     )
     assert [text for _, text in rows if not re.fullmatch(r"[A-Z].*[^.]\.", text, re.DOTALL)] == []
     assert len({text for _, text in rows}) == len(rows)
     assert [name for name, _ in rows if "Example" not in help_of(f"{path} {name}")] == []
 
 
-@pytest.mark.parametrize("name", sorted({each.name for each in offered(Interface.EVENT)} & {*verbs.commands}))
+@pytest.mark.parametrize("name", sorted({each.verb for each in offered(Interface.EVENT)} & {*verbs.commands}))
 def test_the_example_in_each_commands_help_is_a_valid_command(name: str) -> None:
     example = verbs.commands[name].help.rpartition("dkv-harness ")[2]
     verbs.commands[name].make_context(name, shlex.split(example)[1:])
-    assert [event.definition.name for event in parse_events(example)] == [name]
+    assert [event.verb for event in parse_events(example)] == [name]
 
 
 def test_each_alias_of_a_command_is_named_in_its_help() -> None:
     for definition in DEFINITIONS:
-        if definition.synonym:
-            assert f"`{definition.synonym}`" in help_of(f"dkv-harness {definition.name}")
+        for name in definition.other_names:
+            assert f"`{name}`" in help_of(f"dkv-harness {definition.name}")
 
 
 def test_the_help_of_the_keep_ttl_flag_explains_what_happens_to_a_missing_key() -> None:

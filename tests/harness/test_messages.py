@@ -166,4 +166,4 @@ def test_the_message_check_detects_a_double_period(source: str, expected: int) -
 def test_the_paths_and_commands_that_the_message_check_relies_on_exist() -> None:
     assert [part for part in VERBS if not (ROOT / part).exists()] == []
     assert isinstance(verbs, click.Group)
-    assert {"up", "status", "slow-link"} <= set(CLUSTERS)
+    assert {"up", "status", "slow"} <= set(CLUSTERS)

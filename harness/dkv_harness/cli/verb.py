@@ -49,8 +49,8 @@ def _help(name: str, body: Body, example: str) -> str:
     usage = definition.usage if definition else ""
     if "selector" in inspect.signature(body).parameters or "SELECTOR" in " ".join([*paragraphs, usage]):
         paragraphs.append(SELECTOR)
-    if definition and definition.synonym:
-        paragraphs.append(f"`{definition.synonym}` is the same command.")
+    if definition:
+        paragraphs += [f"`{other}` is the same command." for other in definition.other_names]
     return "\n\n".join([*filter(None, paragraphs), f"\b\nExample:\n  dkv-harness {name} {example}".rstrip()])
 
 

@@ -149,7 +149,7 @@ class EventDriver:
         if not event.is_instant_repair:
             before.to_s = window.from_s = max(window.at_s - self._lead_s, (before.at_s + window.at_s) / 2)
         try:
-            said = commands.carry_out(self._cluster, command, event.definition.name, *event.words)
+            said = commands.carry_out(self._cluster, command, event.verb, *event.words)
             window.warnings = tuple(sentence for sentence in said if sentence.startswith("WARNING"))
             if event.verb == "flood":
                 self._floods[self._cluster.operator.floods[-1]] = window

@@ -17,7 +17,6 @@ from typing import Any
 import msgspec
 
 from dkv_harness.cluster.floods.flood import Tally
-from dkv_harness.cluster.verbs.repairs import with_current_name
 from dkv_harness.results.event_result import (
     COLUMNS,
     FAILED,
@@ -134,7 +133,7 @@ class _Kept(msgspec.Struct):
 def _row(document: Document, route_of: Callable[[str], Route]) -> EventResult:
     kept = msgspec.convert(document, _Kept)
     window = EventWindow(
-        with_current_name(kept.command),
+        kept.command,
         kept.from_s or 0,
         kept.at_s or 0,
         kept.to_s,

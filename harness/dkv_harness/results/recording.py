@@ -16,7 +16,6 @@ from typing import Any
 
 import msgspec
 
-from dkv_harness.cluster.verbs.repairs import with_current_name
 from dkv_harness.errors import Refused
 from dkv_harness.results import event_documents
 from dkv_harness.results.event_documents import Document
@@ -142,8 +141,7 @@ class _EventLine(msgspec.Struct):
 
 def _event_row(line: _EventLine) -> EventRow:
     number = msgspec.convert(line.cost.get("number"), int)
-    listed = msgspec.structs.replace(line.events, commands=tuple(map(with_current_name, line.events.commands)))
-    return EventRow(listed, line.system, line.round, number, event_documents.from_whole(line.cost))
+    return EventRow(line.events, line.system, line.round, number, event_documents.from_whole(line.cost))
 
 
 def _event_line(row: EventRow) -> _EventLine:

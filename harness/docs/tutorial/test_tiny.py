@@ -19,6 +19,6 @@ def test_what_is_acknowledged_survives_a_power_loss(dkv_cluster):
     cluster = dkv_cluster(n=3, system=Tiny, fuse=True)
     with cluster.client(timeout_s=30) as client:
         client.set("shape", "round")
-    with cluster.power_loss("all"):
+    with cluster.power_off("all"):
         pass
     cluster.history.assert_linearizable()

@@ -228,11 +228,3 @@ def test_the_compare_command_refuses_a_list_of_runs_that_cannot_be_judged(tmp_pa
     done = compare(*words.split())
     assert done.exit_code == code
     assert refusal in done.output
-
-
-def test_a_run_with_the_former_name_of_a_fault_is_the_baseline_of_one_with_the_current_name(tmp_path):
-    for number, (command, stall_s) in enumerate([("slow leader 50ms", 0.2), ("slow-link leader 50ms", 2)]):
-        rows = Path(keep(tmp_path / str(number), load_test(stall_s=stall_s)), "event-rows.jsonl")
-        rows.write_text(rows.read_text().replace("kill leader", command))
-    done = compare(tmp_path / "0", tmp_path / "1", "--out", tmp_path / "trend.html")
-    assert done.exit_code == 1, done.output

@@ -66,7 +66,7 @@ def test_the_server_admits_or_refuses_a_request_by_its_method_and_headers(
     ("command", "allowed"),
     [
         (Command("kill", ("n1",)), True),
-        (Command("one-way", ("n1", "n2")), True),
+        (Command("cut", ("n1", "n2")), True),
         (Command("heal"), True),
         (Command("heal", ("n1", "n2")), True),
         (Command("heal", ("n1",)), False),

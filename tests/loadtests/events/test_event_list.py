@@ -15,10 +15,10 @@ def test_the_preset_all_expands_to_the_presets_churn_and_slow() -> None:
 
 def test_an_event_file_with_comments_and_times_is_parsed_and_can_be_formatted_back(tmp_path: Path) -> None:
     (tmp_path / "list").write_text(
-        "\ufeff# first\r\nat 10s  kill n1,leader:2 ; add\n\nat 1.5m slow-link n1 any 5ms # last\n"
+        "\ufeff# first\r\nat 10s  kill n1,leader:2 ; add\n\nat 1.5m slow n1 any 5ms # last\n"
     )
     events = parse_events(f"@{tmp_path}/list")
-    assert events == (Event("kill n1,leader:2", 10), Event("add"), Event("slow-link n1 any 5ms", 90))
+    assert events == (Event("kill n1,leader:2", 10), Event("add"), Event("slow n1 any 5ms", 90))
     assert parse_events("; ".join(map(str, events))) == events
 
 
@@ -33,7 +33,7 @@ def test_an_event_file_with_comments_and_times_is_parsed_and_can_be_formatted_ba
         ("kill boss", "expected kill SELECTOR"),
         ("add n4", "expected add."),
         ("slow-disk leader long", "is not a duration"),
-        ("slow-cpu leader 0%", "is not a valid percentage"),
+        ("throttle leader 0%", "is not a valid percentage"),
         *((f"flood {words}", "invalid flood") for words in ("", "leader", "gets 0", "gets 4097", "gets 1 2")),
         ("at 9s add; at 5s add", "ascending order"),
         ("at 0s add", "ascending order"),
@@ -46,7 +46,7 @@ def test_a_malformed_event_list_is_refused(text: str, told: str) -> None:
 
 
 def test_an_unsupported_fault_is_skipped_together_with_the_command_that_ends_it() -> None:
-    events = parse_events("isolate n1; heal; isolate n1; slow-cpu n2 5%; heal; heal; add")
+    events = parse_events("isolate n1; heal; isolate n1; throttle n2 5%; heal; heal; add")
     reasons = left_out(events, lambda event: "no links" if event.verb == "isolate" else "")
     assert reasons == ["no links", "the fault that it ends is left out", "no links", "", "", "", ""]
 

@@ -167,7 +167,7 @@ def test_unflushed_data_survives_a_power_loss_only_if_older_than_the_writeback_d
     dkv_cluster: MakeCluster, tmp_path: Path, writeback_s: float | None, stays: bool
 ) -> None:
     cluster = dkv_cluster(n=1, system=Lazy, fuse=True, writeback_s=writeback_s, port_offset=int(PORT_OFFSET))
-    with cluster.power_loss("all"):
+    with cluster.power_off("all"):
         assert [file.read_text() for file in tmp_path.rglob("data/file")] == ["one\n"] * stays
 
 
@@ -177,7 +177,7 @@ def test_enabling_all_faults_does_not_mount_a_fuse_file_system_unless_requested(
     cluster = dkv_cluster(n=1, system=Idle, faults="all", port_offset=int(PORT_OFFSET))
     assert not [*tmp_path.rglob(mounts.LOG)]
     with pytest.raises(UsageError, match="fuse=True"):
-        cluster.power_loss("all")
+        cluster.power_off("all")
 
 
 @pytest.mark.parametrize("is_rolled", [False, True])
@@ -207,10 +207,10 @@ def test_dkv_keeps_a_write_through_a_power_loss_a_full_disk_and_damage(
     cluster = dkv_cluster(n=3, fuse=True, node_command=command, port_offset=int(PORT_OFFSET))
     with cluster.client(timeout_s=PATIENCE_S) as client:
         client.set("colour", "green")
-        with cluster.power_loss("all"):
+        with cluster.power_off("all"):
             pass
         assert client.get("colour") == "green"
-        with cluster.disk_full("follower"):
+        with cluster.fill_disk("follower"):
             client.set("colour", "red")
         with cluster.corrupt("follower", "lose-file", file="journal"):
             pass

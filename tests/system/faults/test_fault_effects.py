@@ -233,7 +233,7 @@ def test_link_faults_act_on_forwarded_writes(cluster):
 
 
 def test_slowing_all_links_works_while_a_node_is_dead(cluster):
-    with cluster.kill("follower"), cluster.slow_link("all", delay_s=0.1):
+    with cluster.kill("follower"), cluster.slow("all", delay_s=0.1):
         assert write_s(cluster) > 0.19
 
 

@@ -43,11 +43,11 @@ def test_the_fixture_cuts_and_slows_links_of_any_system_when_kernel_networking_i
     cluster, other = (dkv_cluster(network="kernel", **OPTIONS) for _ in range(2))
     with cluster.client(timeout_s=PATIENCE_S) as client:
         client.set("colour", "green")
-        with cluster.slow_link("n2", delay_s=DELAY_S):
+        with cluster.slow("n2", delay_s=DELAY_S):
             began_s = time.monotonic()
             assert read_at_n2(cluster, PATIENCE_S) == "green"
             assert time.monotonic() - began_s >= 2 * DELAY_S
-        with cluster.partition("n2"):
+        with cluster.cut("n2"):
             with pytest.raises((NotApplied, Unknown)):
                 read_at_n2(cluster, 0.5)
             assert read_at_n2(other, PATIENCE_S) is None, "each cluster has a network of its own"
@@ -71,7 +71,7 @@ def read_at_n2(cluster, timeout_s: float) -> str | None:
 def test_link_faults_without_kernel_networking_are_refused_with_advice_to_enable_it(dkv_cluster: MakeCluster) -> None:
     with pytest.raises(UsageError, match='network="kernel" was not given'):
         dkv_cluster(faults="partition", **OPTIONS | {"n": 3})
-    with pytest.raises(UsageError, match='network="kernel"'), dkv_cluster(**OPTIONS).partition("n2"):
+    with pytest.raises(UsageError, match='network="kernel"'), dkv_cluster(**OPTIONS).cut("n2"):
         pass
 
 

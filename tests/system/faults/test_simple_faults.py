@@ -15,7 +15,7 @@ from tests.system.testbed import Testbed
 pytestmark = pytest.mark.slow
 
 SHOWN = {
-    "slow-link n1 n2 5ms": "slower by 5 ms: n1 ↔ n2 (slow-link)",
+    "slow n1 n2 5ms": "slower by 5 ms: n1 ↔ n2 (slow)",
     "loss n1 n2 1%": "1% of the messages are lost: n1 ↔ n2 (loss)",
     "bandwidth n1 n2 8Mbit/s": "limited to 1000 kB/s: n1 ↔ n2 (bandwidth)",
     "slow-disk n3 37ms": "n3's disk is slower by 37 ms (slow-disk)",
@@ -53,7 +53,7 @@ def test_faults_are_shown_until_they_end(testbed: Testbed) -> None:
     inject("bandwidth n1 n2 unlimited")
     inject("slow-disk n3 0ms")
     faults = json.loads(testbed.verb("-o", "json", "slow-cpu", "n3", "100%"))["faults"]
-    assert {fault["name"] for fault in faults} == {"slow-link", "disk-full", "clock-jump", "wall-jump"}
+    assert {fault["name"] for fault in faults} == {"slow", "disk-full", "clock-jump", "wall-jump"}
     testbed.verb("heal")
     assert listed() == set()
 

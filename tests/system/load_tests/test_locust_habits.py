@@ -311,7 +311,7 @@ def test_a_load_test_event_slows_the_links_of_an_etcd_cluster(tmp_path: Path) ->
     if reason := network_kernel.obstacle() or relay.obstacle():
         pytest.skip(reason)
     flags = "--headless --only-summary --dkv-system etcd --dkv-rate 20 --dkv-timeout 60 --dkv-event-time 1"
-    more = ("--dkv-out", "out", "--dkv-keys", "100", "--dkv-events", "slow-link all 100ms; heal; add")
+    more = ("--dkv-out", "out", "--dkv-keys", "100", "--dkv-events", "slow all 100ms; heal; add")
     code, out = run(tmp_path, *LOCUST, "-f", str(LOADTESTS), "WriteHeavyUser", *flags.split(), *more)
     assert (code, "event 3, add, is left out: the adapter of etcd" in out) == (0, True), out
     slowed = recording.read(tmp_path / "out").events[1]

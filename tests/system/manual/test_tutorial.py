@@ -126,6 +126,6 @@ async def test_the_cluster_fixture_can_run_etcd_and_check_its_history(dkv_cluste
         async with cluster.kill("follower"):
             assert await client.get("owner") == "abc"[won.index(True)]
         assert await client.delete("owner")
-    with pytest.raises(UsageError, match="cannot be injected into etcd"), cluster.partition("leader"):
+    with pytest.raises(UsageError, match="cannot be injected into etcd"), cluster.cut("leader"):
         pass
     assert "equal digests" in [check.name for check in cluster.history.assert_linearizable().checks]

@@ -40,10 +40,10 @@ class Definition:
     needs: Ability | None = None
     arguments: tuple[Form, ...] = ((SELECTOR,),)
     """The alternative argument lists that the command accepts, the shortest first."""
-    logged_as: str = ""
-    """The command's former name, which the log of actions still records. Users cannot type it."""
+    alias: str = ""
+    """An older name of the command. It is still accepted, and the log of actions records the command under it."""
     synonym: str = ""
-    """Another name that users may type for the command."""
+    """Another name that users may type for the command. Unlike ``alias``, it is not used in the log of actions."""
     ended_by: tuple[str, ...] = ()
     """The commands that end the fault. The first is its *repair*, which does nothing else (``verbs.repairs``)."""
     deposes: bool = False
@@ -60,8 +60,12 @@ class Definition:
 
     @property
     def verb(self) -> str:
-        """The name under which the log of actions records this command."""
-        return self.logged_as or self.name
+        """The name under which the log of actions records this command: its older name ``alias``, if it has one."""
+        return self.alias or self.name
+
+    @property
+    def other_names(self) -> tuple[str, ...]:
+        return tuple(filter(None, (self.alias, self.synonym)))
 
     @property
     def forms(self) -> tuple[Form, ...]:

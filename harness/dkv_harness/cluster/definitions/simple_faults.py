@@ -95,7 +95,7 @@ SLOW_LINK = SimpleFault(
     "Delay the messages between two nodes. With one SELECTOR, delay all messages of those nodes.\n\n"
     "The delay applies in each direction, so a round trip grows by twice the DELAY. 0ms removes it.",
     Ability.SHAPE,
-    logged_as="slow",
+    alias="slow",
     part=Part.LINK,
     field="delay_s",
     quantity=arguments.DELAY,
@@ -118,7 +118,7 @@ SLOW_CPU = SimpleFault(
     "leader 10%",
     "Let the selected nodes run for only a share of every 100 ms. 100% or `heal` ends it.",
     Ability.PROCESS,
-    logged_as="throttle",
+    alias="throttle",
     ended_by=("heal", "resume", "restart", "roll", "kill", "stop"),
     part=Part.CPU,
     field="share",

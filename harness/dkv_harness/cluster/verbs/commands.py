@@ -133,7 +133,7 @@ FAULTS = (
         "n1 n2",
         "Cut one direction: nothing that FROM sends reaches TO. What is cut already stays so; each is a SELECTOR.",
         arguments=((FROM, TO),),
-        logged_as="cut",
+        alias="cut",
         run=partitions.cut,
         clicks=(2,),
     ),
@@ -209,12 +209,8 @@ CHANGES = (
     ),
 )
 DEFINITIONS = (*PROCESSES, *FAULTS, *APPLICATION_FAULTS, *CHANGES)
-BY_NAME = {name: definition for definition in DEFINITIONS for name in (definition.name, definition.synonym) if name}
-"""Maps every name that users may type for a command or fault to its definition."""
-BY_VERB = {definition.verb: definition for definition in DEFINITIONS}
-"""Maps the names in the log of actions to their definitions."""
-RENAMED = {definition.logged_as: definition.name for definition in DEFINITIONS if definition.logged_as}
-"""Maps the former names of commands, which stored logs and results still have, to the current names."""
+BY_NAME = {name: definition for definition in DEFINITIONS for name in (definition.name, *definition.other_names)}
+"""Maps every name of a command or fault, including aliases and synonyms, to its definition."""
 
 
 def offered(interface: Interface, among: tuple[Definition, ...] = DEFINITIONS) -> list[Definition]:

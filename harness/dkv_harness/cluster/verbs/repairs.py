@@ -9,14 +9,13 @@ A command is a text such as ``kill leader``, or the title of a row such as ``kil
 
 from __future__ import annotations
 
-import re
 from functools import lru_cache
 
 from dkv_harness.cluster.acts import DOWN, UP
 from dkv_harness.cluster.definitions.application_faults import ApplicationFault
 from dkv_harness.cluster.definitions.simple_faults import SimpleFault
 from dkv_harness.cluster.operator import DISK_VERBS
-from dkv_harness.cluster.verbs.commands import BY_NAME, BY_VERB, DEFINITIONS, HEAL, RENAMED
+from dkv_harness.cluster.verbs.commands import BY_NAME, DEFINITIONS, HEAL
 from dkv_harness.errors import UsageError
 
 ENDED_BY = {
@@ -32,11 +31,6 @@ def verb_of(command: str) -> str:
     """Return the name under which the log of actions records a command."""
     first = _words(command)[0]
     return BY_NAME[first].verb if first in BY_NAME else first
-
-
-def with_current_name(command: str) -> str:
-    """Replace a former name, which a stored result may have, at the start of a command or after its time."""
-    return re.sub(r"^(at \S+ )?(\S+)", lambda found: (found[1] or "") + RENAMED.get(found[2], found[2]), command)
 
 
 @lru_cache(maxsize=1024)  # It is asked for each failed request.
@@ -59,8 +53,8 @@ def ends(command: str, fault: str) -> bool:
 
 
 def _has_harmless_value(command: str) -> bool:
-    words = _words(command)[1:]
-    definition = BY_VERB.get(verb_of(command))
+    name, *words = _words(command)
+    definition = BY_NAME.get(name)
     try:
         if isinstance(definition, SimpleFault) and definition.quantity:
             return definition.read(words)[1] == definition.quantity.harmless

@@ -21,7 +21,7 @@ const nameCell = (name) => make('th', { children: [make('bdi', { textContent: na
 function cell(source, target) {
   if (source === target) return make('span', { className: 'self' });
   const button = make('button', { type: 'button', wire: `${source} ${target}`, purpose: `link ${source} ${target}` });
-  button.onclick = () => act(button.className === 'cut' ? 'heal' : 'one-way', [source, target]);
+  button.onclick = () => act(button.className === 'cut' ? 'heal' : 'cut', [source, target]);
   return button;
 }
 
@@ -35,5 +35,5 @@ function updateLink(button, wire, dashboard) {
   const delay = wire.delay_s > 0 ? `, slower by ${duration(wire.delay_s)}` : '';
   const state = wire.cut ? 'cut' : wire.up ? `round trip ${duration(wire.rtt_s)}${delay}${lost && `, loses${lost.slice(2)}`}` : 'no connection';
   button.title = `${wire.source} → ${wire.target}: ${state}`
-    + (dashboard.can_cut ? `\n${commandLine(wire.cut ? 'heal' : 'one-way', [wire.source, wire.target])}` : '');
+    + (dashboard.can_cut ? `\n${commandLine(wire.cut ? 'heal' : 'cut', [wire.source, wire.target])}` : '');
 }

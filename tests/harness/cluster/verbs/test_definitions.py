@@ -8,7 +8,6 @@ import shlex
 from dataclasses import replace
 
 import pytest
-from click.testing import CliRunner
 from dkv_harness.cli.main import verbs
 from dkv_harness.cluster.access.active_faults import settings_of
 from dkv_harness.cluster.access.links import Broken
@@ -24,7 +23,6 @@ from dkv_harness.faults.kinds.slow import kind_of
 from dkv_harness.fixtures.cluster import PytestCluster
 from dkv_harness.interfaces import Shape
 
-from dkv.errors import VerbExit
 from tests.paths import ROOT
 
 
@@ -97,22 +95,11 @@ def test_the_slowdown_faults_get_the_same_random_parameters_as_in_the_released_v
     assert (draft.duration_s, draft.targets, draft.parameters) == (3.672, ("leader",), parameters)
 
 
-@pytest.mark.parametrize(("former", "name"), [("cut", "one-way"), ("slow", "slow-link"), ("throttle", "slow-cpu")])
-def test_a_former_name_is_refused_with_the_current_one_and_stays_in_the_log(former: str, name: str) -> None:
-    refused = CliRunner().invoke(verbs, [former, "n1", "n2"])
-    assert (refused.exit_code, f"is now called '{name}'" in refused.output) == (VerbExit.USAGE, True)
-    with pytest.raises(ValueError, match=f"is now called '{name}'"):
-        parse_events(f"at 5s {former} n1 n2")
-    assert BY_NAME[name].verb == former
-
-
-@pytest.mark.parametrize(
-    ("former", "name"),
-    [("cut", "partition"), ("slow", "slow_link"), ("fill_disk", "disk_full"), ("power_off", "power_loss")],
-)
-def test_a_former_method_of_the_fixture_is_refused_with_the_current_one(former: str, name: str) -> None:
-    with pytest.raises(AttributeError, match=f"is now called {name}"):
-        getattr(object.__new__(PytestCluster), former)
+def test_older_command_names_remain_aliases_of_the_new_names() -> None:
+    for alias, name in {"cut": "one-way", "slow": "slow-link", "throttle": "slow-cpu"}.items():
+        assert verbs.commands[alias] is verbs.commands[name]
+        assert BY_NAME[alias] is BY_NAME[name]
+        assert BY_NAME[name].verb == alias
 
 
 def test_commands_are_correctly_marked_as_changing_the_leader_or_as_clickable() -> None:

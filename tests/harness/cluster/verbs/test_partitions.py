@@ -47,17 +47,17 @@ def test_partition_isolate_slow_and_heal_change_the_reported_link_faults(harness
     assert cut(harness.run("-o", "json", "partition", "n2/n3").last) == ["n2>n3", "n3>n2"]
     assert len(cut(harness.run("-o", "json", "isolate", "n1").last)) == 6
     assert len(cut(harness.run("-o", "json", "partition", "n3").last)) == 4
-    slowed = harness.run("-o", "json", "slow-link", "n1", "n2", "50ms").last
+    slowed = harness.run("-o", "json", "slow", "n1", "n2", "50ms").last
     assert slowed["links"]["shaped"] == [
         {"from": "n1", "to": "n2", "delay_s": 0.05},
         {"from": "n2", "to": "n1", "delay_s": 0.05},
     ]
     assert len(cut(slowed)) == 4
-    assert len(harness.run("-o", "json", "slow-link", "n1", "1s").last["links"]["shaped"]) == 4
-    assert len(harness.run("-o", "json", "slow-link", "n1", "n2", "0ms").last["links"]["shaped"]) == 2
+    assert len(harness.run("-o", "json", "slow", "n1", "1s").last["links"]["shaped"]) == 4
+    assert len(harness.run("-o", "json", "slow", "n1", "n2", "0ms").last["links"]["shaped"]) == 2
     assert len(cut(harness.run("-o", "json", "heal", "n1", "n3").last)) == 3
-    assert cut(harness.run("-o", "json", "one-way", "n1", "n3").last) == ["n1>n3", "n2>n3", "n3>n1", "n3>n2"]
-    assert harness.run("one-way", "n1", "n1").code == harness.run("heal", "n1").code == VerbExit.USAGE
+    assert cut(harness.run("-o", "json", "cut", "n1", "n3").last) == ["n1>n3", "n2>n3", "n3>n1", "n3>n2"]
+    assert harness.run("cut", "n1", "n1").code == harness.run("heal", "n1").code == VerbExit.USAGE
     harness.run("kill", "n2")
     assert cut(harness.status()) == ["n1>n3", "n2>n3", "n3>n1", "n3>n2"]  # n3 knows, for both ends
     assert harness.run("-o", "json", "heal").last["links"] == {"cut": [], "shaped": []}
@@ -85,7 +85,7 @@ def test_slow_disk_and_cpu_throttling_faults_last_until_healed_or_the_node_is_si
     cluster = Cluster(RunDir(harness.directory), random.Random(1), lambda _: None)
     nodes = {member.name: psutil.Process(member.pid) for member in cluster.survey().members}
     harness.run("slow-disk", "n2", "200ms")
-    told = harness.run("-o", "json", "slow-cpu", "n2,n3", "50%").last["links"]
+    told = harness.run("-o", "json", "throttle", "n2,n3", "50%").last["links"]
     assert told["cpu_shares"] == {"n2": 0.5, "n3": 0.5}
     assert partitions.current_faults(cluster.run_dir).sentences()[0] == "n2's disk is slower by 200 ms (slow-disk)"
     deadline_s = time.monotonic() + 60
