@@ -4,8 +4,6 @@
 hide a change of its source.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

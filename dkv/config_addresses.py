@@ -1,7 +1,5 @@
 """Parsers of the settings that are addresses. ``where`` names the flag, variable or file entry, for error messages."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Reads the files that settings refer to, in the encodings that editors use. Every error is a ``StartupError``."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

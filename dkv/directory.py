@@ -14,8 +14,6 @@ Invariant: a member's address comes from the first of these sources that has it:
 - a hint.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache

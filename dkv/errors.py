@@ -8,8 +8,6 @@ of a class's docstring becomes its description in the OpenAPI document. ``dkv.pr
 and from JSON.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import traceback

@@ -1,7 +1,5 @@
 """Parses and formats durations, counts and values, for user input and for messages to users. Does no I/O."""
 
-from __future__ import annotations
-
 import math
 import re
 from datetime import MAXYEAR, MINYEAR, datetime, timedelta

@@ -1,7 +1,5 @@
 """Maps each key to one of 256 slots. Nodes and clients share this mapping, and it must never change."""
 
-from __future__ import annotations
-
 from typing import Final
 from zlib import crc32
 

@@ -1,7 +1,5 @@
 """A headless Chromium, spoken to by its DevTools protocol: for pictures of our pages and tests of their scripts."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -1,7 +1,5 @@
 """What every test shares: hypothesis without a clock, repeatable where CI judges; and which worker runs what."""
 
-from __future__ import annotations
-
 import compileall
 import gc
 import os

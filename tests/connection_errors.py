@@ -3,8 +3,6 @@
 The node survives such an error, so a test would miss the bug. They read the log, as a killed node has no metrics.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Iterator

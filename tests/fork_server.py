@@ -13,8 +13,6 @@ environment. The processes of one server share their hash seed. A program that r
 right after its exit handlers, without Python's teardown.
 """
 
-from __future__ import annotations
-
 import atexit
 import ctypes
 import gc

@@ -6,8 +6,6 @@ nodes and Locust processes end. So this module is also a plugin, which marks eac
 processes map into memory. That covers ``os._exit``, ``exec`` and forks too, and takes no thread or file descriptor.
 """
 
-from __future__ import annotations
-
 import json
 import mmap
 import os

@@ -4,8 +4,6 @@ A worker of root enters a network namespace itself. Any other needs a user names
 cannot enter, so that worker is launched inside both.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Where the repository and the node's manual are."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 ROOT = Path(__file__).parent.parent

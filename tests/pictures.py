@@ -5,8 +5,6 @@ that found a planted bug; ``locust.png`` Locust's page after the leader was kill
 minutes.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import io

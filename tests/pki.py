@@ -1,7 +1,5 @@
 """Certificates for tests, made when they are needed so that none expires in the repository."""
 
-from __future__ import annotations
-
 import ipaddress
 import ssl
 from datetime import UTC, datetime, timedelta

@@ -5,8 +5,6 @@ the first sentence of its first paragraph. A directory with only a manifest is d
 Relative links in a description are rewritten to work from the index.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import sys

@@ -1,7 +1,5 @@
 """Where mypyc makes something else of the same source, in silence, the compiled modules keep away from it."""
 
-from __future__ import annotations
-
 import ast
 import importlib
 import tomllib

@@ -1,7 +1,5 @@
 """What ``conftest.py`` does for the suite: which worker runs a slow test, and which test a leak fails."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

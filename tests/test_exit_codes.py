@@ -1,7 +1,5 @@
 """Help texts and the manual give the exit codes of ``dkv.errors.EXIT_CODES``."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

@@ -1,7 +1,5 @@
 """Both command lines: the lists of commands, the examples, and the options for a time."""
 
-from __future__ import annotations
-
 import argparse
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Rules for the source that no linter knows. ``.ci/lint`` checks style, types and the directions of imports."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The manual's links and paths lead somewhere, its commands exist, its lists are whole, and it names no commit."""
 
-from __future__ import annotations
-
 import re
 from functools import cache
 from pathlib import Path

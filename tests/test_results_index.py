@@ -1,7 +1,5 @@
 """The index of all results: generated, and as it is committed."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The manual builds as a site by the index's command: whole, without a dead link, and usable without a network."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

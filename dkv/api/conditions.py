@@ -9,8 +9,6 @@ and ``If-Unmodified-Since`` (§13.1.3, §13.1.4). Only whole values are served, 
 ``If-Range`` (§14.2).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final

@@ -7,8 +7,6 @@ Invariant: this node acts on a write or an admin request only after it has confi
 ``Unconfirmed`` before that, so a request that bypasses this module is refused.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from dkv.api.exchange import Exchange

@@ -4,8 +4,6 @@ Every connection starts in the *lane* (``dkv.api.lane``), dkv's own fast HTTP ha
 ``Places``, and hands it to aiohttp at the first request that it cannot serve itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 import resource
 from collections.abc import Callable

@@ -9,8 +9,6 @@ Invariant: a page is *admitted* only if the operator has listed its origin or ``
 sent. All admitted pages may send and read the same headers. dkv uses no cookies, so none are allowed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

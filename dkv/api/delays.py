@@ -6,8 +6,6 @@ Invariant: a request is delayed before anything else is done with it, and then s
 delay does not count against the limit of requests in flight, a timeout or a latency, and no other request waits for it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final, NamedTuple

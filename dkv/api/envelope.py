@@ -8,8 +8,6 @@ Invariants:
 - No reply may be cached, since a cache would answer linearizable reads with stale values.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from email.utils import formatdate

@@ -7,8 +7,6 @@ The port has its own listener and server, and needs nothing from the node. So it
 stalls or has no leader. Only a blocked event loop silences it.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Any, Final
 

@@ -5,8 +5,6 @@ They are the same for requests that aiohttp serves and for those in the lane, dk
 Invariant: every request that was read gets exactly one reply, whatever happens. A broken invariant ends the process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

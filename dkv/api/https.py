@@ -3,8 +3,6 @@
 ``dkv.api.guard`` decides whether plain HTTP is allowed, so that a client which lacks TLS gets a readable HTTP error.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Final

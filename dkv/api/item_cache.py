@@ -4,8 +4,6 @@ Invariant: a cached item is used only for the key and the stored record from whi
 still read from the state, so the cache cannot make a read stale, and writes need not invalidate it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -5,8 +5,6 @@ not silently change the read's guarantee. Only ``forward`` accepts any value, si
 and not what it means.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from functools import lru_cache

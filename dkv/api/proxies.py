@@ -6,8 +6,6 @@ is read backwards from its end, up to the first address that is not a trusted pr
 Invariant: the result is an IP address in its usual notation, and is never used for access control.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection
 from functools import lru_cache

@@ -24,8 +24,6 @@ JSON cannot hold bytes, and there are two ways to return them:
   ``type``.
 """
 
-from __future__ import annotations
-
 from base64 import b64encode
 from collections.abc import Sequence
 from typing import Any, Final, cast

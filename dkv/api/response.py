@@ -4,8 +4,6 @@ Half of the cost of aiohttp's own ``Response`` goes into its headers. Measured w
 aiohttp's class served 10,600 requests per second, and this one 20,000.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from http import HTTPStatus

@@ -4,8 +4,6 @@ A path is either exact, or a prefix followed by a name. The handler of GET serve
 without the body.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from enum import Enum, auto
 from typing import Final

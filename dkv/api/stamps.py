@@ -9,8 +9,6 @@ A command that already has the client's own id keeps that id. The mark then prot
 and not against attempts that the client made earlier.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Final

@@ -4,8 +4,6 @@ A transport keeps a reference to the data that it cannot send yet, and ``TlsLaye
 reads. So 2,000 readers of a value of 1 MB cost that megabyte once, plus a small piece of ciphertext each.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

@@ -3,8 +3,6 @@
 See ``dkv.kv.idempotency`` and ``dkv.kv.versions``.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final

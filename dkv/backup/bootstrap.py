@@ -6,8 +6,6 @@ and then writes an ordinary checkpoint. A node that joins before that checkpoint
 snapshot, and computes the same state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice
 from typing import Final

@@ -4,8 +4,6 @@ Both work block by block, without loading the whole state into memory. The modul
 format 1, and the module ``survivors`` for a state that is not sharded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 

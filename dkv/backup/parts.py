@@ -5,8 +5,6 @@ opened and its entries are captured) in one step of the event loop, and fetched 
 reader. The node that takes the backup (module ``take``) requests every excerpt by RPC, including its own.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, closing, suppress

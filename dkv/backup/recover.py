@@ -12,8 +12,6 @@ A damaged log cannot commit, so it is replaced by a new one. During the replacem
 files. Deleting that file then switches to the new cluster.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -3,8 +3,6 @@
 ``dkv restore`` calls this.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Callable, Iterable, Iterator

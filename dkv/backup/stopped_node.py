@@ -4,8 +4,6 @@ The directory may be damaged, be a copy of a running node's, or lie on a read-on
 file and adds none, and a checkpoint of another cluster is never used.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import re

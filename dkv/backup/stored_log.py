@@ -12,8 +12,6 @@ Invariant: segments and journal records of another log are never used. Neither a
 ``dkv recover`` moved it to a new cluster. If the files do not show which of two logs is the node's, neither is used.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 from pathlib import Path

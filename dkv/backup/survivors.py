@@ -5,8 +5,6 @@ each Raft group's state is made of. Keys are hashed into *slots*, which move bet
 every node, and holds the *table* that maps slots to groups and groups to nodes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path

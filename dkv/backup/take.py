@@ -11,8 +11,6 @@ The first group to be pinned is the *home* group. It stores the clients' locks a
 does not cover. The backup is the cluster's state at the moment when the home group is pinned.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from contextlib import ExitStack, suppress

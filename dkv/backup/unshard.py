@@ -9,8 +9,6 @@ in two groups or in the middle of a move. So each slot is taken from the group t
 epochs.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple

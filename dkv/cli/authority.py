@@ -4,8 +4,6 @@ The authority's key may come from ``new_authority`` or from another tool. The ke
 which every TLS client supports and which signs fast.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import secrets
 from collections.abc import Iterable, Sequence

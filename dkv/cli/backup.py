@@ -1,7 +1,5 @@
 """The command ``dkv backup`` saves the whole state of a running cluster in one file or pipe, or checks such a file."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Prints the changes of ``dkv history show``: a heading for each request, and below it a line for each key."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """The commands that show the cluster or change its members: status, nodes, leader, leave, remove and transfer."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace

@@ -5,8 +5,6 @@ TTL. No command touches a key that was equal already. The exception is a key tha
 caller must add that one afterwards.
 """
 
-from __future__ import annotations
-
 from base64 import b64decode, b64encode
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Prints the difference of ``dkv import --replace``: all of it in a dry run, and its keys in a real run."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

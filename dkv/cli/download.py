@@ -7,8 +7,6 @@ refuses.
 A backup replaces only a backup of the same cluster. Any other is renamed first (``foreign_backups``).
 """
 
-from __future__ import annotations
-
 import io
 import secrets
 import socket

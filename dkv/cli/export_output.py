@@ -5,8 +5,6 @@ refuses the output of a process that was killed. Holding back only the line brea
 needs none.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from concurrent.futures import wait
 from contextlib import contextmanager, suppress

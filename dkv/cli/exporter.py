@@ -5,8 +5,6 @@ between the nodes is slow, the client receives nothing during that time. Raft's 
 group can lose its leader. The request then ends with ``NoLeader`` instead of ``Timeout``, if a retry was refused.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from typing import Any, Final

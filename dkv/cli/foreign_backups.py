@@ -4,8 +4,6 @@ A single node that has lost its disk founds a new, empty cluster, and the next s
 copy of the data. Refusing that backup is no remedy, since a restored cluster has a new id too.
 """
 
-from __future__ import annotations
-
 from itertools import chain, count
 from pathlib import Path
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 Both have their values in base64, and do not say which are text. So a value becomes text if it is valid UTF-8.
 """
 
-from __future__ import annotations
-
 import re
 from base64 import b64encode
 from collections.abc import Callable, Iterator

@@ -4,8 +4,6 @@ Invariant: a suggested command has no pipe. It converts into a file, and imports
 that fails midway would otherwise pass on a part of the keys, and ``--replace`` would delete the others.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The commands ``dkv history``, which show who changed kept keys, and say which prefixes are kept."""
 
-from __future__ import annotations
-
 import shlex
 from datetime import datetime
 

@@ -1,7 +1,5 @@
 """Reads the lines of an export, which are the input of ``dkv import``, in UTF-8 or UTF-16."""
 
-from __future__ import annotations
-
 import codecs
 import io
 import json

@@ -1,7 +1,5 @@
 """Finds the format of the input of ``dkv import``, and provides that input as the lines of a dkv export."""
 
-from __future__ import annotations
-
 from codecs import BOM_UTF8
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -9,8 +9,6 @@ bytes in flight adapts to the link's throughput. By default a batch gets a long 
 load balancer, a batch is sent again if it takes much longer than the previous batch.
 """
 
-from __future__ import annotations
-
 import math
 import secrets
 import sys

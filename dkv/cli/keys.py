@@ -1,7 +1,5 @@
 """The commands for single keys: ``dkv get``, ``set``, ``incr``, ``renew``, ``delete`` and ``wait``."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Reads the recorded changes of kept keys, for ``dkv history show`` and ``dkv export --at``."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 from collections.abc import Callable, Iterable

@@ -7,8 +7,6 @@ A run directory is used only while its cluster is running, and only if no other 
 folder that was left in ``/tmp``, or came with a checkout, could send the user's token and values to any address.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from dataclasses import dataclass

@@ -11,8 +11,6 @@ At a terminal, the command runs in this process's process group, so that it can 
 Ctrl-Z reach it.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

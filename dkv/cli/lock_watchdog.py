@@ -12,8 +12,6 @@ socket, on which each line is a JSON array:
 - It sends ``["failed", errno]`` if the job cannot be started, or else ``["ended", status, was_terminated]``.
 """
 
-from __future__ import annotations
-
 import ctypes
 import json
 import os

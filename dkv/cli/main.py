@@ -4,8 +4,6 @@ Those other commands are imported only when they are needed, so that a node star
 nodes start at once on two cores.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import sys

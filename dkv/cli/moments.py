@@ -1,7 +1,5 @@
 """Points in time on the command line. A time without a zone is local, and a printed time always shows its zone."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Any
 

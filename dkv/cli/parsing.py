@@ -6,8 +6,6 @@ Invariant: if ``-h`` may have been meant as data, as in ``dkv set key -h``, the 
 exiting with 0 would make a script believe that the command has succeeded.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

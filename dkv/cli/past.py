@@ -15,8 +15,6 @@ change that is in the first listing is in the snapshot. Any other may or may not
 has the whole batch of each change that is in the snapshot.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Iterable, Sequence

@@ -4,8 +4,6 @@ A request has a fixed timeout, and the moves can take longer. So after a timeout
 the moves have made progress meanwhile.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable

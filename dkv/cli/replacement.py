@@ -7,8 +7,6 @@ The transaction compares no revisions. So a key that another program writes afte
 is part of the difference. Other runs for the same prefix are kept out by a lock (``replacement_lock``).
 """
 
-from __future__ import annotations
-
 import shlex
 from codecs import BOM_UTF8
 from collections.abc import Collection, Iterable, Iterator, Mapping

@@ -4,8 +4,6 @@ Two runs that scan at the same time would each write a difference from the old k
 Comparing revisions cannot prevent that, because the two differences may have no key in common.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Final

@@ -1,7 +1,5 @@
 """The ``dkv shards`` commands, which show and change how keys are spread over Raft groups and nodes."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any

@@ -5,8 +5,6 @@ such a request gets a long timeout and a thread of its own. While it is unanswer
 cluster still answers and has a majority.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection, Mapping
 from concurrent.futures import Future, wait

@@ -1,7 +1,5 @@
 """The commands ``dkv token`` make, list, change and revoke access tokens."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

@@ -9,8 +9,6 @@ The script evicts a node that is named between "does not reach" and the first ",
 message begins by saying that this node is "falling behind".
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple

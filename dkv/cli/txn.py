@@ -1,7 +1,5 @@
 """The command ``dkv txn`` parses conditions and commands from its arguments, and sends them as one transaction."""
 
-from __future__ import annotations
-
 import json
 import math
 import re

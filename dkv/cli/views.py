@@ -5,8 +5,6 @@ recovery on a healthy cluster. So a command prefers a node that knows a leader, 
 shows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace

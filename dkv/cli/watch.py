@@ -1,7 +1,5 @@
 """The command ``dkv watch`` prints changes as they happen, until it is interrupted or its output pipe is closed."""
 
-from __future__ import annotations
-
 import select
 import sys
 import threading

@@ -1,7 +1,5 @@
 """A client's access token, which is read from its file again when a node refuses it."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from contextlib import suppress

@@ -5,8 +5,6 @@ when it ends, and the client may be closed meanwhile. The thread is not a daemon
 exits. That wait is short: each request of a clean-up has a timeout of one or two seconds.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import deque

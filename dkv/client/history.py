@@ -5,8 +5,6 @@ has no effect, so it never ends as ``info``. Invariant: every ``invoke`` has exa
 cancelled.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import StrEnum

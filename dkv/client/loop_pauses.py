@@ -3,8 +3,6 @@
 A timeout that is caused by such a pause must not be blamed on a node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -1,7 +1,5 @@
 """The connections, queues and waits that an ``AsyncClient`` keeps for each event loop that uses it."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

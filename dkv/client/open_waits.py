@@ -3,8 +3,6 @@
 If there are many waits, it makes each of them poll less often.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

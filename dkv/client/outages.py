@@ -4,8 +4,6 @@ Each of them reports to its ``Health``. An outage begins when the first one fail
 Invariant: an outage causes at most one warning, however many of them it affects.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 from collections import Counter

@@ -1,7 +1,5 @@
 """What a client owns in one process. A forked child replaces it whole (see ``forks``)."""
 
-from __future__ import annotations
-
 import _thread
 import random
 from typing import Self

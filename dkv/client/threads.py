@@ -4,8 +4,6 @@ A thread is a plain ``threading.Thread`` with a target. Error reporters and trac
 rely on both being the usual methods.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 import time

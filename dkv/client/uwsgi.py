@@ -4,8 +4,6 @@ By default it forks without taking the GIL. A worker then inherits a GIL that an
 hang before any Python code runs. So no thread of the client should run there once the program has been loaded.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 from functools import cache

@@ -8,8 +8,6 @@ seconds. Invariants:
 - Once its client is closed, a wait sends no further poll, and raises ``ClientClosed``.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Lets a thread wait for a change that another thread makes."""
 
-from __future__ import annotations
-
 import math
 import threading
 import time

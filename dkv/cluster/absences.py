@@ -5,8 +5,6 @@ Only the leader's view counts, since a follower may be cut off itself. The leade
 cluster.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from math import inf
 from typing import Final

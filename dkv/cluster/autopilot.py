@@ -18,8 +18,6 @@ answers the leader is never demoted or removed because gossip reports it as fail
 ``autopilot_runner.AutopilotRunner`` carries the decisions out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from enum import StrEnum
 from typing import NamedTuple

@@ -7,8 +7,6 @@ that the node was a cluster member. Or an earlier run may have recorded damage.
 Invariant: a directory with any trace of membership never counts as empty, so its node never creates a new cluster.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ Gossip remembers its members in a file that is not flushed. After a power loss o
 have forgotten all the others, while the directory (the member list replicated by Raft) still names them all.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

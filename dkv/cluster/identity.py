@@ -13,8 +13,6 @@ Because this origin is part of the id, every joining node learns it, and the han
 authenticates the origin too.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 import shlex

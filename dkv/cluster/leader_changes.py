@@ -4,8 +4,6 @@ A leader that is frozen or cut off does not close its connections, so the reques
 deadline.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial

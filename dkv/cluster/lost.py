@@ -3,8 +3,6 @@
 It is stored in a system row (an internal key of the replicated store), so every node of the new cluster knows it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Final
 

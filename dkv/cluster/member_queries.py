@@ -1,7 +1,5 @@
 """What a node asks other members over their REST API. All released versions answer these requests."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 

@@ -9,8 +9,6 @@ Invariant: gossip is used only to look up a caller's address. A connection gives
 voters from its log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

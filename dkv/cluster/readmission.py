@@ -5,8 +5,6 @@ removes it from every group in which it votes. That is safe only if each of thos
 without this node. Otherwise its data may be the last copy of some writes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from enum import StrEnum
 from typing import Final, NamedTuple

@@ -15,8 +15,6 @@ Invariants:
 - A node that yields to another restored cluster does not resume serving merely because that cluster is unreachable.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import inf
 from typing import Final, NamedTuple

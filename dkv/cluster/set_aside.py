@@ -7,8 +7,6 @@ The move is crash-safe. ``begin`` records it in the file ``PLAN``, and from then
 ``finish`` first. So no matter when the node is killed, it never runs with only a part of its old data.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import shutil

@@ -11,8 +11,6 @@ Nodes work together with those of the previous release only (``OLDEST_PEER``). T
 node does not start beside an older member. A running node never stops for one, or a single old node could end them all.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """Validates the JSON bodies of requests to the fault port."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

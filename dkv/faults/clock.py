@@ -8,8 +8,6 @@ The wall clock really jumps. When the faults are removed, the wall clock returns
 clock keeps its offset, because removing that would be another jump.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from functools import partial

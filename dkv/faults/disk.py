@@ -16,8 +16,6 @@ All of a node's writes pass through ``FaultyFiles``. The faults are the fields o
 - ``free_bytes`` caps the reported free space, but refuses nothing.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

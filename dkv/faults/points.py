@@ -4,8 +4,6 @@ Only code that does I/O has such points: the storage, the files, and the loop th
 far an operation has got, as in ``apply.after``.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Callable, Mapping

@@ -4,8 +4,6 @@ There are four groups (*parts*) of faults: links, clock, disk and crash points. 
 earlier faults. ``heal`` removes the faults of all four parts together.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any

@@ -4,8 +4,6 @@ uvloop counts in whole milliseconds, so it cannot simulate the 0.5 ms of latency
 timerfd can, and it wakes the event loop as a socket does. All times are ``time.monotonic`` values.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import itertools

@@ -8,8 +8,6 @@ A barrier comes after all other changes of its log entry. An entry has at most o
 prefix deletion never run at the same time.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

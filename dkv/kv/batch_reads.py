@@ -7,8 +7,6 @@ The idempotency table stores only the revision that the get read, because the va
 ``transactions.repeated`` reads the value from the key again. This works as long as the key has not changed since.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

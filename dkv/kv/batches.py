@@ -10,8 +10,6 @@ A prefix deletion gets a payload of its own. Then a row's revision alone shows w
 after the deletion.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final
 

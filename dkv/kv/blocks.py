@@ -6,8 +6,6 @@ block is small enough to be encoded, written or read without stalling the event 
 hash, so an incomplete state fails to load.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from itertools import accumulate, chain, islice

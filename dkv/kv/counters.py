@@ -1,7 +1,5 @@
 """Counters: keys whose value is a signed 64-bit integer in decimal text, and the arithmetic of ``Op.INCR``."""
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 

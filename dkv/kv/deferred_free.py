@@ -8,8 +8,6 @@ are freed. Freeing those rows at once returns nearly all arenas together, which 
 of the node's Raft loop.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from typing import Any, Final

@@ -10,8 +10,6 @@ only on the hidden rows. So all nodes have the same state at the same log index,
 between.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

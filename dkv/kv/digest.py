@@ -8,8 +8,6 @@ Rows are hashed on every write, so they use XXH3, which takes a fifth of BLAKE2b
 flipped bits and diverged nodes, not to withstand an attacker.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from hashlib import blake2b
 from typing import Final

@@ -13,8 +13,6 @@ being processed can only shrink, and its keys need to be sorted only once. Each 
 portions.
 """
 
-from __future__ import annotations
-
 from heapq import heapify, heappop, heappush
 from itertools import chain
 from typing import Final

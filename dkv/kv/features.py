@@ -27,8 +27,6 @@ Only the home group (group 1) stores the level. A request for another group is c
 that takes it from the client.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from typing import Final

@@ -7,8 +7,6 @@ of one block.
 Packing changes only the storage. A retry is detected for a packed id just as for any other id.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

@@ -28,8 +28,6 @@ The constants below affect the outcome of applying an entry, so all nodes must a
 feature level.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Iterator

@@ -15,8 +15,6 @@ Keys are ordered by their UTF-8 bytes, which is the same as Python's order by co
 Python's cyclic garbage collector needs 70 ms to visit a million names. It visits them only once, when a node starts.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator
 from typing import Any, Final

@@ -13,8 +13,6 @@ new holder claims it by a renewal.
 The constants below decide what an entry does, so all nodes must agree on them. Changing one needs a feature level.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from heapq import nsmallest

@@ -20,8 +20,6 @@ node is paused or cut off, although another leader may go on. So the remaining t
 is counted from an entry, in monotonic time (``promise``).
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 MARK_STEP_MS: Final = 100

@@ -8,8 +8,6 @@ the node no longer than a large batch does. Because of the limit on names, a pag
 more pages follow. It still gives the position at which the next page begins.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from heapq import merge
 from itertools import chain, islice

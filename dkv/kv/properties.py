@@ -5,8 +5,6 @@ default, and no property is derived from an op's number. So a new op cannot be u
 in.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import Enum, auto
 from typing import Final, NamedTuple

@@ -9,8 +9,6 @@ Invariant: a view either shows exactly the state as of its opening, or is marked
 shows only a part of that state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from dkv.kv.deletions import Deletion, find

@@ -14,8 +14,6 @@ snapshot costs no more than any other write, and never waits. The few system key
 for a snapshot.
 """
 
-from __future__ import annotations
-
 from collections.abc import ItemsView, Iterator, Mapping
 from functools import partial
 from itertools import chain, islice

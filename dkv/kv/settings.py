@@ -1,7 +1,5 @@
 """Settings of the whole cluster. They are stored in system rows (dkv's own keys), so all nodes use the same values."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -9,8 +9,6 @@ The state's clock is the greatest ``time_ms`` of any entry. A key becomes invisi
 expired rows. The order of removal depends only on the state, so it is the same on every node.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from itertools import chain
 from typing import Any, ClassVar, Final

@@ -1,7 +1,5 @@
 """``StoredPage`` is a page of a scan whose rows are still in the form in which they are stored."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import cast
 

@@ -3,8 +3,6 @@
 They have a module of their own because a module compiled with mypyc cannot define such structs.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from dkv.kv.commands import Id, Result, Row

@@ -5,8 +5,6 @@ validated before it is proposed, and cannot fail when they are applied. So a bra
 A branch may not write a key twice, because both values would have the same revision.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from enum import IntEnum
 from typing import Any, Final

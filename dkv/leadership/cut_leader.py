@@ -6,8 +6,6 @@ because it needs a placement table, and writing one would shard the cluster.
 The leader asks its peers for reports only while some link is suspected to be broken.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

@@ -10,8 +10,6 @@ pings in time. So a link counts as cut only if all of these hold:
 This module does no I/O. ``dkv.leadership.link_monitor`` sends the pings.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Final

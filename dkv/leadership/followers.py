@@ -5,8 +5,6 @@ the follower is stopping or low on disk space. Its ``NodeReport`` shows whether 
 answer is missing, the corresponding facts are treated as unknown.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import dataclass

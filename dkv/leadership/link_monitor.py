@@ -8,8 +8,6 @@ The monitor pings each suspect, both directly and through other nodes, as SWIM d
 the answers. In a healthy cluster no pings are sent.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Sequence

@@ -4,8 +4,6 @@ As long as such a node leads, it refuses to set keys, which affects the whole cl
 balancer moves the leadership of the other groups for the same reason.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Any, Final

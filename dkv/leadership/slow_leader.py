@@ -5,8 +5,6 @@ congested for a leadership transfer. The messages between nodes (*notices*) trav
 to nodes whose dkv version supports them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -12,8 +12,6 @@ count as slow, and two nodes cannot each conclude that the other is faster.
 This module does no I/O, and safety does not depend on it: a wrong decision only costs a leadership transfer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Sequence
 from enum import StrEnum
 from itertools import chain

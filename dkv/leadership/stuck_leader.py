@@ -14,8 +14,6 @@ faster. A leader then resigns even if its writes are only slow (``LinkComparison
 This module does no I/O, and safety does not depend on it: to Raft, a resignation is a short partition.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from itertools import pairwise
 from typing import Final

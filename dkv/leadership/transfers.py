@@ -4,8 +4,6 @@ There are several reasons for a transfer, such as a stop or a full disk. For eac
 followers are eligible, which one is preferred, and the timeout.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping, Sequence
 from typing import Any, Final

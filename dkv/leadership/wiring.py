@@ -11,8 +11,6 @@ In a sharded cluster, ``dkv.placement.replicas`` plans all other transfers, usin
 serves.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Opens a connection to a peer whose host name may have several addresses, some of which never answer."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable

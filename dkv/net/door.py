@@ -11,8 +11,6 @@ real peer is refused too if it has restarted after its host crashed. But in that
 out, and the new process is then accepted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import secrets

@@ -20,8 +20,6 @@ Each side waits for the other's message, so at most one small message is buffere
 protocol gets no answer.
 """
 
-from __future__ import annotations
-
 import hmac
 import secrets
 import struct

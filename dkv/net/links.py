@@ -10,8 +10,6 @@ sends one in each ping interval in which bytes arrive. The acknowledgements show
 give it the round-trip time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

@@ -16,8 +16,6 @@ link. While receiving is cut, this side does not read its socket, so it sees nei
 stream.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Callable, Sequence

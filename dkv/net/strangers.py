@@ -4,8 +4,6 @@ A node that has no cluster yet uses ``callers`` to find out which nodes are conn
 cluster. ``prove`` checks that another node belongs to a given cluster and knows the cluster's secret.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import socket

@@ -4,8 +4,6 @@ A new leader can then continue from that record, so a change of leader does not 
 Nothing is sent while no member is missing. Older dkv versions answer that they do not support the request.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

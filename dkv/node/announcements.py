@@ -1,7 +1,5 @@
 """The JSON lines that a node writes to standard output to report its progress to the program that started it."""
 
-from __future__ import annotations
-
 import json
 import logging
 import os

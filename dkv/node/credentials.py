@@ -1,8 +1,6 @@
 """Loads a node's TLS certificate and root tokens at start, and reloads them whenever their files change, or at a
 signal."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -4,8 +4,6 @@
 node unready that is already serving.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Final

@@ -10,8 +10,6 @@ That leader must first prove, by a handshake at its Raft address, that it belong
 secret.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence

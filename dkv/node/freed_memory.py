@@ -5,8 +5,6 @@ blocks all allocations for a moment, and each returned page costs a page fault a
 only if much of it stays unused, as after a large deletion, or if the node is close to running out of memory.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from dkv.runtime.clock import NEVER

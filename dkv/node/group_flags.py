@@ -4,8 +4,6 @@ Only the leader of Raft group 1 (the *home* group) applies the flags. That group
 holds these settings and maps keys to groups.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Final

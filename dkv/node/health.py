@@ -4,8 +4,6 @@
 the checks of ``/readyz`` fail. With any other trouble the node still serves, but needs an operator's attention.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 

@@ -10,8 +10,6 @@ A node with ``--join`` never creates a new cluster, unless it is the first of ``
 Invariant: a node concludes that it was removed only from a member list that a linearizable read has confirmed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Iterable, Sequence

@@ -6,8 +6,6 @@ request. The request is made in a thread, each time the keys have grown by half.
 where large pages are turned off (``never``).
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Any

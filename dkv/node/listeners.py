@@ -8,8 +8,6 @@ container's own name often becomes resolvable only some seconds after it starts,
 container, so a starting node retries the look-up.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

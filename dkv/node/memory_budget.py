@@ -17,8 +17,6 @@ Each line gives the MiB for an empty store, and then for a full one.
 - ``catch_up``: 576 and 228. This is the spare memory that the log leaves, plus two thirds of the second copy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

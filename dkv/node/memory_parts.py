@@ -4,8 +4,6 @@ Invariant: nothing that is trimmed here belongs to the replicated state. So node
 entries identically, and have equal state hashes.
 """
 
-from __future__ import annotations
-
 import logging
 from itertools import pairwise
 from typing import Final, NamedTuple, Protocol

@@ -3,8 +3,6 @@
 The quota tracks the size of the node's state, and the memory limits that all members announce through gossip.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Final

@@ -6,8 +6,6 @@ cluster no longer needs the node's data. The node then moves its data aside and 
 disk: it joins under a new identity, and the leader removes the former identity.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Sequence

@@ -9,8 +9,6 @@ hashes in a file of its own. Each token has one line, so that damage to one spar
 dkv 0.18 takes the first word of each line for a hash, so it keeps the second kind of line, but ignores it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field

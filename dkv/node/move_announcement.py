@@ -4,8 +4,6 @@ Until a peer has saved the move (``dkv.cluster.moves``), it would accept the old
 a node that starts at a new address waits, once, and for at most ``WAIT_S`` after it has caught up.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterable

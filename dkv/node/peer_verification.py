@@ -8,8 +8,6 @@ Invariant: a token is sent only to the address of a node that has a Raft link wi
 a handshake.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections import deque

@@ -1,7 +1,5 @@
 """Runs a node as a process: sets up its limit on open files, its logging, its signals and its event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import faulthandler
 import gc

@@ -5,8 +5,6 @@ it as a member. This module only records the plan on disk. The process then star
 plan out (``dkv.cluster.set_aside``).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterable

@@ -14,8 +14,6 @@ where these are configured. There are two such proofs:
   a name for any other purpose, so no node can be tricked into producing this proof for an attacker.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

@@ -4,8 +4,6 @@ The revision cannot be used for this, because dkv's internal writes raise it too
 history instead. That history is empty after a restore and is saved in checkpoints, so the count survives a restart.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from dkv.directory import key_of

@@ -13,8 +13,6 @@ each token is *unconfirmed* until a linearizable read has brought the node up to
 only what works without a leader (``dkv.api.guard``).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping

@@ -6,8 +6,6 @@ it can rewrite them and does not have to rejoin under a new identity. The checkp
 because nothing depends on it until it is opened and read.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterator

@@ -7,8 +7,6 @@ serves requests.
 Invariant: no call waits for systemd, and a failure to reach systemd never harms the node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

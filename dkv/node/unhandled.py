@@ -1,7 +1,5 @@
 """The exception handler of a node's event loop, which decides whether an error ends a connection or the process."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import ssl

@@ -1,7 +1,5 @@
 """Finds environment variables that start with ``DKV_`` but match no setting, such as typos. Does no I/O."""
 
-from __future__ import annotations
-
 import difflib
 import re
 from collections.abc import Mapping

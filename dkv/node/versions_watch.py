@@ -1,7 +1,5 @@
 """Keeps a node's quota for the history of kept keys up to date."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Collection
 from typing import Final

@@ -13,8 +13,6 @@ Invariant: gossip only supplies the addresses to ask. The other cluster must pro
 node's secret by a handshake.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

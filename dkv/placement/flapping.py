@@ -1,7 +1,5 @@
 """Flap damping: keeps leaderships away from a node until it has been free of a fault for a while. Does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Final

@@ -1,7 +1,5 @@
 """The requests by which an operator changes the placement (the bodies of ``/v1/shards``), and their validation."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final, Literal
 
 import msgspec

@@ -9,8 +9,6 @@ The balancer calls this module on the leader of the home group (group 1). Invari
   node.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace

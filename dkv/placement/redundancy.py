@@ -8,8 +8,6 @@ waits until every group can lose any one host. Two rules keep it from waiting fo
 - ``RepairProgress`` records when those changes last advanced, so that the node can give up if they stall.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -7,8 +7,6 @@ The home group (group 1) is not balanced, because every node votes in it. Its le
 operator, and is changed here only if that leader has a broken link.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple

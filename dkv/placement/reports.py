@@ -3,8 +3,6 @@
 The ``ClusterReport`` is the planner's input. A *slot* is a hash class of keys, and the *home* group is group 1.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 

@@ -3,8 +3,6 @@
 The first goal is that all groups have equally many slots. The second is to balance the request load.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

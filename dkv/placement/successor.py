@@ -4,8 +4,6 @@ The rule ranks the candidates but rejects none. So a leader that must step down 
 have problems. To rule a node out, the caller must omit it from the candidates.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ It is stored under one of dkv's own keys in the home group (group 1). The balanc
 it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, Literal
 

@@ -3,8 +3,6 @@
 It is shared by the settings, the peer links and the HTTP server.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from typing import Final, NamedTuple

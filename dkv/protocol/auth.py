@@ -3,8 +3,6 @@
 The cluster stores only the SHA-256 of a token. Tokens are random, so a slow password hash would add no protection.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final

@@ -4,8 +4,6 @@ Adding or removing a node copies an amount of data that is not known in advance,
 Instead, commands keep waiting as long as the data left to copy (the *backlog*) shrinks. This module does no I/O.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

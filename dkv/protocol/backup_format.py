@@ -11,8 +11,6 @@ distinguished from a damaged one. Every format that was released stays readable:
 backup of each.
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 import zlib

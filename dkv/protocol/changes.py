@@ -1,7 +1,5 @@
 """The replies of ``/v1/history``, which list the changes of kept keys. Nodes encode them, and clients decode them."""
 
-from __future__ import annotations
-
 from base64 import b64decode, b64encode
 from datetime import datetime
 from typing import Final, Literal

@@ -9,8 +9,6 @@ receives another cluster's name, there are two cases:
   keep working when a test cluster is wiped and started again.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from dkv.errors import WrongCluster

@@ -8,8 +8,6 @@ Most HTTP proxies drop ``Keep-Alive``, which is why it is used. Each delayed req
 connections to the node. nginx keeps few of those open, so it would make new TLS handshakes for each round.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from dkv.protocol import pipelining

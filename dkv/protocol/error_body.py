@@ -4,8 +4,6 @@ Both directions use the fields that the classes in ``dkv.errors`` declare, so th
 node sends.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -8,8 +8,6 @@ The leader therefore sends invitations only while it is lightly loaded. The lead
 load from all clients. An invitation is only a hint: every node still serves linearizable gets.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 HEADER: Final = "X-DKV-Read-Here"

@@ -1,7 +1,5 @@
 """The read levels, which say how fresh a read must be, with the names that users type and their order of strength."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 

@@ -8,8 +8,6 @@ takes the newest mark that it has seen, and sends it with every attempt of the c
 the cluster has forgotten any id with the same or a later mark, the attempt is refused (``dkv.kv.idempotency``).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 HEADER: Final = "X-DKV-Mark"

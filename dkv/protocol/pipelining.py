@@ -12,8 +12,6 @@ either puts such a request into that group's queue at once, or refuses it with s
 blocking: all requests on the connection wait only for the same queue.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from functools import lru_cache

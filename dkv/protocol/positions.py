@@ -3,8 +3,6 @@
 Tokens are opaque to programs. ``dkv.store.cursors`` writes them, and must keep the first three fields as they are.
 """
 
-from __future__ import annotations
-
 import math
 from base64 import urlsafe_b64decode
 from typing import Final

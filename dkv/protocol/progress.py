@@ -10,8 +10,6 @@ before it is returned, which applies these rules:
 - If one of its steps took effect, the outcome is ``unknown``, unless the error ``is_final``.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -5,8 +5,6 @@ heartbeats, but carry no token for resuming the watch. They let the client notic
 unreachable or without a leader.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 HEARTBEAT_HEADER: Final = "X-DKV-Heartbeat"

@@ -5,8 +5,6 @@ snapshot, and this repeats for as long as the load lasts. So the leader keeps th
 faster than the log grows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final

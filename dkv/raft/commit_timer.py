@@ -5,8 +5,6 @@ On a full link, a commit takes longer in proportion to the bytes in flight. On a
 few bytes in flight, and the bytes grew afterwards. This module does no I/O, and it affects only who leads.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 SIMILAR_FACTOR: Final = 3.0

@@ -6,8 +6,6 @@ pysyncobj unpickles a configuration entry's command on every node. To make that 
 template are ever unpickled.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from typing import Final, Literal

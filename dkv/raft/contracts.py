@@ -7,8 +7,6 @@ entry. A *snapshot* is a checkpoint that is sent to another node. A *turn* is on
 groups (``host``). It includes one *commit*, which flushes the logs to disk and is unrelated to Raft's commit index.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol

@@ -10,8 +10,6 @@ longer than the last uncontended one. To keep that value current, a commit occas
 called a *check*.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from dkv.runtime.clock import NEVER

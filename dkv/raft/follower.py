@@ -4,8 +4,6 @@
 (``host``), in which the replica is ticked once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

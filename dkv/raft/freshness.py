@@ -3,8 +3,6 @@
 The answers are estimates from the times of the last messages. Linearizable reads do not depend on them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Any
 

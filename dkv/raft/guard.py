@@ -6,8 +6,6 @@ them is one method here, and ``docs/internals/raft.md`` lists the bugs with thei
 decisions, but it never receives a message that it would handle wrongly. This module does no I/O.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Protocol
 

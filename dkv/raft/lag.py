@@ -5,8 +5,6 @@ For example, a follower receives commit index 90 at time 1, and commit index 100
 ``dkv.store.freshness``). This module does no I/O.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from dkv.runtime.clock import NEVER

@@ -3,8 +3,6 @@
 This file can be compiled with mypyc. Subclasses of pysyncobj's classes cannot, so they are in ``pysyncobj_engine``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final
 

@@ -9,8 +9,6 @@ data for latency, and they would all keep raising their limits. This module does
 correctness.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from dkv.runtime.clock import NEVER

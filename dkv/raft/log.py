@@ -8,8 +8,6 @@ A configuration entry changes the voters as soon as it is in the log, even befor
 §4.1).
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left
 from collections.abc import Sequence

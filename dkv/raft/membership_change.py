@@ -8,8 +8,6 @@ Changing one voter at a time is safe only under two conditions:
   correctly. If it refuses a change for that reason, this module proposes the change again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final

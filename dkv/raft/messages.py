@@ -4,8 +4,6 @@ Names follow the Raft paper (Figure 2) and thesis (§4.2.3 leader stickiness, §
 have one. Decoding never unpickles. Every message carries its sender's term.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Annotated, Final, get_args
 

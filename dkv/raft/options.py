@@ -1,7 +1,5 @@
 """The settings of one Raft group, and the reasons for their defaults."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 PROPOSAL_BYTES_MAX = 3 * 1024 * 1024

@@ -8,8 +8,6 @@ of transactions are never throttled either.
 The ``Host`` has one ``Pacing``, and each ``GroupStore`` asks it before it proposes. This module does no I/O.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from dkv.runtime.clock import NEVER

@@ -4,8 +4,6 @@ A queue makes only some round trips longer, whereas distance makes all of them l
 not correctness.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from dkv.runtime.clock import NEVER

@@ -20,8 +20,6 @@ A leader answers only after its term's first entry is committed, because until t
 leaders committed.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Collection
 from typing import Final

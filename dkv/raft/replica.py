@@ -10,8 +10,6 @@ Invariant: the output of ``tick`` and ``receive`` is released only after that di
 (``take_early_messages``, ``deliver_outcomes``).
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 from typing import Any, Final

@@ -8,8 +8,6 @@ The follower stores the bytes, verifies all of them, and loads a second state ma
 then does it replace its log and its state machine, both in one iteration of the Raft loop (see ``host``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 

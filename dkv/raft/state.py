@@ -13,8 +13,6 @@ Invariant: a checkpoint at index i never becomes visible before the log up to i 
 checkpoints are written after a turn has flushed the log.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections.abc import Callable, Iterator

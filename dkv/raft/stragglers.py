@@ -4,8 +4,6 @@ A follower cannot detect its own lag. On a congested link, the leader's commit i
 so the follower always seems to have applied everything that is committed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Final
 

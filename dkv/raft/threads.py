@@ -1,7 +1,5 @@
 """The threads that do blocking work for the Raft ``Host``, and pass each result back to the event loop."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor

@@ -12,8 +12,6 @@ the follower that replies instead takes its place. For the same reason, all foll
 write.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The timer that starts a turn of the ``Host`` (a pass of its Raft work) when no message or request arrives."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

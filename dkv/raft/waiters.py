@@ -5,8 +5,6 @@ deadlines. Invariant: an operation that times out before it was handed to the lo
 times out later fails as "unknown". Each ticket gets one outcome.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any, Final

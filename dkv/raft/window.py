@@ -9,8 +9,6 @@ delay other traffic. But many bytes should wait for a slow disk, because one flu
 reports that bytes have left the link with *receipts* (``messages.Receipt``). This module does no I/O.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 from dkv.raft.link_rate import LinkRate

@@ -11,8 +11,6 @@ Every context that verifies a certificate is made here, including the clients' a
 rules.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import ssl

@@ -1,7 +1,5 @@
 """Shared parts of the ``dkv`` and ``dkv-harness`` command lines: duration and output options, and the help."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Mapping

@@ -8,8 +8,6 @@ Invariant: a failed assertion in Raft, pysyncobj, the log or the replicated stat
 occurs while a request is handled. The package in which an assertion failed is determined from the traceback.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import traceback

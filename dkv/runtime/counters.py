@@ -1,7 +1,5 @@
 """The counters and histograms that each request updates, as plain numbers. ``metrics`` shows them to Prometheus."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from itertools import accumulate
 from typing import Final

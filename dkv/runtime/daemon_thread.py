@@ -1,7 +1,5 @@
 """Runs a blocking request in a daemon thread, while the calling thread monitors it."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future

@@ -4,8 +4,6 @@ prometheus_client needs about 8 ms to format a node's 500 lines, mostly to escap
 it is used only once per metric, to produce a template. Each scrape then fills the current values into the templates.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache
 from typing import Final, Literal, NamedTuple

@@ -5,8 +5,6 @@ that loses power, fills up or fails. Invariant: bytes are durable after ``sync``
 after ``fsync_directory``, and nothing else is durable.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import time

@@ -4,8 +4,6 @@ Each function tests for the call or file that it needs rather than for the syste
 builds of Python lack them on Linux too. ``ctypes`` is imported where it is used, so that a command starts without it.
 """
 
-from __future__ import annotations
-
 import _socket
 import errno
 import fcntl

@@ -5,8 +5,6 @@ dropped and counted, and the next line has the field ``dropped``. A blocked log 
 happened to etcd (etcd-io/etcd#22214), whose reads hung while its health check passed.
 """
 
-from __future__ import annotations
-
 import copy
 import logging
 import os

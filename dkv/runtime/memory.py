@@ -1,7 +1,5 @@
 """Finds out how much memory this process may use, and parses and formats sizes in bytes."""
 
-from __future__ import annotations
-
 import os
 import re
 from fractions import Fraction

@@ -9,8 +9,6 @@ Invariant: each ``Distribution`` (histogram) is updated by only one thread. The 
 20, since each adds 17 lines to a scrape.
 """
 
-from __future__ import annotations
-
 import platform
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, Protocol

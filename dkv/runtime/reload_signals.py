@@ -3,8 +3,6 @@
 This module has almost no imports, so that ``dkv serve`` can call ``ignore`` before its slow imports.
 """
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

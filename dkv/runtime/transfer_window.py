@@ -5,8 +5,6 @@ The fastest request gives the latency of the network and the disks. Any addition
 attributed to its size.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

@@ -6,8 +6,6 @@ the event loop runs. So after an ``await`` or in a callback, use this module's `
 any of these operations.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 

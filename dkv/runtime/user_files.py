@@ -1,7 +1,5 @@
 """Helpers for user-supplied files: expands a leading ``~``, and detects UTF-16. Used by nodes and clients."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

@@ -5,8 +5,6 @@ asks ``dkv.placement.planner`` for the next table, and writes that table. Invari
 compare-and-set, so a decision never overwrites a newer table than the one it was based on.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection, Sequence

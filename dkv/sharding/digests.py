@@ -6,8 +6,6 @@ its own state: it raises ``Damaged`` if a majority of a group agrees on a digest
 comparison writes nothing to the Raft log.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

@@ -5,8 +5,6 @@ operation ends. So a new rule gets its start time last, and a purge is announced
 which completes it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple
 

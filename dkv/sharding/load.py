@@ -1,7 +1,5 @@
 """Counts the keys per second that this node reads and writes in each slot, for its report to the balancer."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -13,8 +13,6 @@ committed entries. The files are marked as closed, and damage to them is ignored
 for the group again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence

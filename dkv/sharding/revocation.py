@@ -7,8 +7,6 @@ A node that is cut off serves no keys until it has caught up again, unless the c
 store checks this before each request.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Mapping
 

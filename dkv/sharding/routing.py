@@ -4,8 +4,6 @@ A slot is a hash class of keys. The placement table, which the home group (group
 groups to nodes. All of ``sharding`` reaches other groups through ``Routing``.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

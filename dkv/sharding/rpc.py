@@ -11,8 +11,6 @@ outcome is "unknown". Requests are identified on the wire by the name of their c
 renamed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import OrderedDict

@@ -4,8 +4,6 @@ Each Raft group returns a sorted page of its keys, and these pages are merged. T
 point where a group's page was cut off, because that group's later keys are unknown.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from functools import partial
 from operator import itemgetter

@@ -10,8 +10,6 @@ key in another group that expired earlier as present. That is safe, because no w
 depended on these expiries.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from itertools import count

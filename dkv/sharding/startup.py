@@ -11,8 +11,6 @@ Invariant: once startup is complete, it stays complete. Otherwise one group that
 balancer drop the whole node, with all its other groups.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from math import inf

@@ -1,7 +1,5 @@
 """Describes the groups for ``GET /v1/shards``, ``/status`` and the metrics."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from datetime import UTC, datetime
 from typing import Any

@@ -6,8 +6,6 @@ keys, follow keys that have moved to another group, or access several groups. On
 request's *ticket*, a callback.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from itertools import count

@@ -1,7 +1,5 @@
 """The asyncio tools of sharding: supervised background tasks, a wake-up signal, and concurrent requests."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress

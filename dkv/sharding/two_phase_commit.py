@@ -9,8 +9,6 @@ The coordinator has no durable state. If it dies, the leader of any of the group
 transaction (``settle``). ``dkv.kv.sharded.votes`` decides from the votes whether to commit.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict, deque
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping

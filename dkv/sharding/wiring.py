@@ -4,8 +4,6 @@ The node does this at its start. The components stay idle until the state of the
 table, which means that the cluster is sharded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 

@@ -3,8 +3,6 @@
 A write is a client's commands, a step of a transaction, or a step of a move of slots.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import count
 from typing import Any

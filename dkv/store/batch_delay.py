@@ -17,8 +17,6 @@ write again at once. So the leader also waits for their next writes (see ``gathe
 the leader stops holding writes back, and the writes that arrive during one flush share the next flush.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from dkv.raft.flush_times import QUICK_S

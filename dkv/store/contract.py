@@ -4,8 +4,6 @@ Every method may raise the errors of ``dkv.errors``, and no other exception is e
 seconds. A method that is given one answers or raises ``Timeout`` by then.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol

@@ -7,8 +7,6 @@ cluster, because the same positions would mean something else in another cluster
 A client's mirror reads the positions too (``dkv.protocol.positions``), so the first fields must keep their form.
 """
 
-from __future__ import annotations
-
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Callable
 from typing import Annotated

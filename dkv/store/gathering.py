@@ -11,8 +11,6 @@ progress, and waits (*gathers*) until that many are queued again. If they do not
 an exponentially growing number of entries. This module does no I/O, and only speed depends on it.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from dkv.runtime.clock import NEVER

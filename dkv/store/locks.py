@@ -4,8 +4,6 @@ The lock's queue itself is replicated state (``dkv.kv.locks``). This module only
 that waited at a deposed leader asks the next leader, and keeps its place in the queue.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -4,8 +4,6 @@ Such a *long count* examines the keys page by page, and writes continue between 
 snapshot (a read view), so the count reflects a single state.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar

@@ -5,8 +5,6 @@ page, but only the leader enforces it, by refusing writes before it appends them
 because nodes with different limits would then end up with different states.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from dkv.errors import NoSpace

@@ -8,8 +8,6 @@ state as a read view (``dkv.kv.read_views``). It releases the view when the last
 been idle for a while, or when the view has grown too large.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Protocol
 

@@ -5,8 +5,6 @@ The HTTP server already listens while the node recovers or waits to join a clust
 the home group (group 1), and a ``ShardedStore`` once the cluster is sharded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final, NoReturn
 

@@ -4,8 +4,6 @@ Invariant: every ticket ends its request exactly once, either with a result or w
 request may have been applied.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, Final, Protocol
 

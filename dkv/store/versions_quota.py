@@ -7,8 +7,6 @@ not fill the store for other keys either (``excess_bytes``).
 As with ``quota``, every node computes it, and only a leader enforces it.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from dkv.errors import NoSpace

@@ -5,8 +5,6 @@ events, but they connect one by one, so each chunk would be encoded many times. 
 because the changes that follow a position in the history are fixed.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import Final, NamedTuple
 

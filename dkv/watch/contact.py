@@ -8,8 +8,6 @@ Time is counted in *beats*, the ticks of the watchers' timer (``BEAT_S``), and n
 paused does not conclude that it was cut off. This module does no I/O.
 """
 
-from __future__ import annotations
-
 from dkv.errors import DkvError
 from dkv.watch.watchers import BEAT_S
 

@@ -5,8 +5,6 @@ it was sent a snapshot, or because it ran a version that kept no history. Thousa
 at once. So the other nodes are asked once on behalf of all, and their answers are cached briefly.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

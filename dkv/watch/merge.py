@@ -13,8 +13,6 @@ So a stalled group delays only the changes that depend on it. A ``Crossing`` is 
 one track. A cluster of one group has one track and no barriers. This module does no I/O.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, NamedTuple, Protocol
 

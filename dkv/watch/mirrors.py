@@ -6,8 +6,6 @@ when a replica opens, closes or installs a snapshot. A mirror has the same size 
 from a replica on this node, the two share their key and value objects.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

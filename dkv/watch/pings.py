@@ -4,8 +4,6 @@ Pings are scheduled by the clock, and not by counting ticks of the watchers' tim
 busy node, whose watchers would then conclude that the node is dead.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import Final
 

@@ -5,8 +5,6 @@ Two rules make such requests rare. A node that has just failed is avoided, and t
 an election.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import Final

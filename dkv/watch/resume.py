@@ -11,8 +11,6 @@ called its *epoch*.
 ``ShardedFeed`` is the caller. This module does no I/O.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 import msgspec

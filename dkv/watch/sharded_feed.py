@@ -4,8 +4,6 @@ While the node has watchers, it keeps a *mirror* (a local copy) of each group's 
 needs no mirror, because every node has a replica of it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from typing import Final

@@ -4,8 +4,6 @@ Each read decodes the value anew, or fetches it from another node. So only one r
 result goes to all requests that asked before it began.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable

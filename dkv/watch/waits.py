@@ -8,8 +8,6 @@ Invariant: a wait returns a state that the key had after the wait began. Before 
 linearizably once more.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial

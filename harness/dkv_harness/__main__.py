@@ -1,7 +1,5 @@
 """The entry point of ``dkv-harness`` and ``python -m dkv_harness``."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from typing import Any

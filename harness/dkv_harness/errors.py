@@ -1,7 +1,5 @@
 """The errors with which a subcommand of ``dkv-harness`` can end, each with an exit code that scripts may rely on."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -5,8 +5,6 @@ traceback, and so do libraries that cannot write their output, and a script woul
 other failures are caught here and get another code.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import traceback

@@ -5,8 +5,6 @@ starts and stops its processes, reports the state of its nodes, and creates clie
 it supports; a fault that needs any other ability is never planned for it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field

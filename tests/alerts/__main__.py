@@ -1,7 +1,5 @@
 """Try the alert rules and the dashboard with a real Prometheus: a chaos run for each fault, and a quiet one."""
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import tempfile

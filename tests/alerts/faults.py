@@ -1,7 +1,5 @@
 """A fault for each alert: the catalog's where it has one, else what a user or an operator would do wrong."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable

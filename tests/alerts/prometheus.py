@@ -1,7 +1,5 @@
 """A real Prometheus with the manual's settings and rules, in which every duration is divided by ``SPEED``."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import re

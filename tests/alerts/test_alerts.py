@@ -1,7 +1,5 @@
 """The short part of ``python -m tests.alerts``."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """One chaos run that Prometheus watches: its fault lasts until its alerts fire, and its clients until they end."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import shlex

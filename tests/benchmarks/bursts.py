@@ -6,8 +6,6 @@ another process: it holds locks of 5 s, renews one more through a follower, and 
 second it also probes the leader's ``/livez`` on a new connection.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

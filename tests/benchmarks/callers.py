@@ -1,7 +1,5 @@
 """What the benchmarks of users' programs share: a cluster of the testbed, and calls at a steady rate."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

@@ -6,8 +6,6 @@ times are from the cut to the start of the last request that failed, and to the 
 The counts are in parentheses. A long pause of this program means that the machine has disturbed the row.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

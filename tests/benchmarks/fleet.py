@@ -4,8 +4,6 @@ Three nodes run with ``--production``. All readers wait for the value, or watch 
 readers have small buffers, and are read in turn at the rate of one link that they share.
 """
 
-from __future__ import annotations
-
 import argparse
 import socket
 import ssl

@@ -8,8 +8,6 @@ the step's duration. The last has the most that a node still takes, at most a mi
 Each thread writes by HTTP through a node of its own, which forwards. While that is away, the thread uses the leader.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import base64

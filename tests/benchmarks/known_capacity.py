@@ -1,7 +1,5 @@
 """A mock of a node whose limit is known: it answers commands in order at a fixed pace, and pauses once."""
 
-from __future__ import annotations
-
 import threading
 import time
 from contextlib import contextmanager, suppress

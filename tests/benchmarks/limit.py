@@ -9,8 +9,6 @@ scans      `bench` with YCSB E: --compiled, this checkout, --beside and each --a
 pipelined  `bench` with 256 sets or gets in flight, judged by `compare`.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

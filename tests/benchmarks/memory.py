@@ -3,8 +3,6 @@
 A node is filled until it refuses. The growth from half full to full leaves out what the process takes in any case.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 import tempfile

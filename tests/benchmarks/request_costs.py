@@ -9,8 +9,6 @@ fault-port  The rate of sets at three nodes of --build with a fault port and no 
 pipelined   The rates of pipelined sets and gets at three nodes without a fault port.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

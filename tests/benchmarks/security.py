@@ -9,8 +9,6 @@ so slots are short and shuffled. And two clusters of one kind differ for as long
 ones, and intervals are taken over the rounds. FOLDER gets summary.md and samples.jsonl.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

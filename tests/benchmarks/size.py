@@ -6,8 +6,6 @@ is killed when its log is longest, and then nine keys in ten are deleted. snapsh
 nodes join and leave, one at a time.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import socket

@@ -4,8 +4,6 @@ It runs `dkv-harness bench --figures overview` on loopback and between zones, wi
 PATH. With --plain, this checkout's source is measured too, on loopback. A site that FOLDER has is not measured again.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import statistics

@@ -4,8 +4,6 @@ In each round the waits begin together, stay open for a while, and are ended by 
 lock of 5 s and sets a key ten times a second.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import resource

@@ -1,7 +1,5 @@
 """Finds wrk and writes its input, for the benchmarks that need TLS or a generator that can be suspended."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

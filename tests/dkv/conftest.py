@@ -1,7 +1,5 @@
 """A node's inside with one group in memory: the real host, store and state machine over a replica that is none."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

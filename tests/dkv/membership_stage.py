@@ -1,7 +1,5 @@
 """``n1``, the leader of ``n1 n2 n3``, with links and gossip that do what a test says."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """A table in place of the name servers, so that no test asks a real one."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from typing import Any

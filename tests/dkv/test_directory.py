@@ -1,7 +1,5 @@
 """Who is who, and where: rows, gossip, hints."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

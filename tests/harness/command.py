@@ -1,7 +1,5 @@
 """The harness's command line as a person would type it, on fake nodes."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -1,7 +1,5 @@
 """A run directory for each test."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A node's fault port without a node: it remembers what it is told, and does nothing. Also a part of the fake node."""
 
-from __future__ import annotations
-
 import json
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any

@@ -5,8 +5,6 @@ voter whose process lives; a node that finds the leader gone takes over. ``FAKE_
 and exit with code 3; ``FAKE_REFUSE_LEAVE=1`` makes every node refuse to leave, ``FAKE_FULL_DISK=1`` every write.
 """
 
-from __future__ import annotations
-
 import argparse
 import fcntl
 import json

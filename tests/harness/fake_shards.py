@@ -1,7 +1,5 @@
 """Gives the fake system a shard table with two groups, in which every move succeeds at once."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import msgspec

@@ -4,8 +4,6 @@ Nodes have processes that die and stand still, links that can be cut, a leader w
 clients that meet refusals, silence and unknown outcomes. It is correct unless a bug is switched on. Time is the loop's.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import itertools

@@ -1,7 +1,5 @@
 """The fake system's fault ports, which remember what they are told, its changes of members, files and gossip."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

@@ -1,7 +1,5 @@
 """Runs ``dkv-harness up`` in the foreground on fake nodes, and waits for its start and its end."""
 
-from __future__ import annotations
-
 import subprocess
 import time
 

@@ -1,7 +1,5 @@
 """A load test and a live page with 25 nodes, for the tests of layouts."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from dkv_harness.cluster.access.links import Broken, around, between

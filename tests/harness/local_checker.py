@@ -1,7 +1,5 @@
 """The online checker of real runs, without a process of its own: for runs in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

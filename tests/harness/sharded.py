@@ -1,7 +1,5 @@
 """A cluster of five nodes and four groups at rest, as its table, its survey and its samples."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The survey that a fake system gives, which is simplest to describe by its samples."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from dkv_harness.history.records import NodeSample

@@ -1,7 +1,5 @@
 """Exit codes of verbs that give verdicts: 1 only ever says that the system is wrong."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 

@@ -3,8 +3,6 @@
 Messages are the strings of its sources with a blank in them; what is handed to other programs has none.
 """
 
-from __future__ import annotations
-
 import ast
 import itertools
 import re

@@ -1,7 +1,5 @@
 """Our own programs are found wherever people type a verb: in a project that has packages of the same names, too."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

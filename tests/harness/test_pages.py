@@ -1,7 +1,5 @@
 """What the pages share: words for fields, nodes and links, and a layout that holds 25 nodes at any width."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from itertools import permutations, product

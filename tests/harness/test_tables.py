@@ -3,8 +3,6 @@
 The pages that need a server or a build are checked by their own tests: Locust's own, the API's and the manual.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from itertools import product

@@ -1,7 +1,5 @@
 """An event loop whose clock jumps to the next timer as soon as nobody has anything to do: a minute takes moments."""
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 from collections.abc import Coroutine

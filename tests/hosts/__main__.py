@@ -1,7 +1,5 @@
 """How long it takes from the start of nodes at new addresses until all are ready: ``python -m tests.hosts``."""
 
-from __future__ import annotations
-
 import statistics
 import tempfile
 import time

@@ -4,8 +4,6 @@ The rules are those of the StatefulSet controller (``stateful_set_control.go``, 
 MaxUnavailableStatefulSet) and of the eviction API (``eviction.go``).
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler

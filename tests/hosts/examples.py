@@ -1,7 +1,5 @@
 """What systemd, Compose and Kubernetes would start, read from the files in ``dkv/docs/deploy``."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

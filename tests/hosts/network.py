@@ -4,8 +4,6 @@ Each namespace is held by a small process that ends when the test does. It also 
 reaches into a namespace without entering it.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """An example at work: each of its nodes on a host of its own, with its paths below a directory of the test."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import re

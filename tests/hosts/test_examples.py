@@ -1,7 +1,5 @@
 """The examples of ``dkv/docs/deploy`` on hosts whose names come late, go stale, and lead elsewhere."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack

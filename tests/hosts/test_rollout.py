@@ -1,7 +1,5 @@
 """A rollout of the Kubernetes example never takes the majority, and the pods still start from nothing."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -5,8 +5,6 @@ leaves, is paused. What `serf` prints about all that goes into a directory, a pa
 encrypted one.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import shutil

@@ -1,7 +1,5 @@
 """One run: start, watch, torment, and what was seen."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

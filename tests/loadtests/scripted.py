@@ -4,8 +4,6 @@ Each route has users, a usual latency and a pause. From the event on, one route 
 runs a script in virtual time. Nothing here uses the functions that compute dkv's figures.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from dataclasses import dataclass

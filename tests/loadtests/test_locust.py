@@ -1,7 +1,5 @@
 """``locust -f loadtests/`` as people type it, against fake nodes, while one of them dies."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -1,7 +1,5 @@
 """One process's view: what a person changes in the web interface between two tests, and what workers send."""
 
-from __future__ import annotations
-
 import math
 import os
 import threading

@@ -1,7 +1,5 @@
 """That the draws follow the law, and can be repeated."""
 
-from __future__ import annotations
-
 import random
 import tracemalloc
 from collections import Counter

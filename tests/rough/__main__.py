@@ -1,7 +1,5 @@
 """``python -m tests.rough``: does a node survive rough connections, and do its descriptors and memory level off?"""
 
-from __future__ import annotations
-
 import argparse
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """Plants errors in a node's process. A function of ``PLACES`` fails once when a test has made a file of its name."""
 
-from __future__ import annotations
-
 import pkgutil
 from pathlib import Path
 from typing import Any

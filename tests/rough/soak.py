@@ -4,8 +4,6 @@ The connections to the REST port are those of ``chaos``, on more routes. Some ar
 in the handshake or send a bad record. The other ports get their own protocol's first message, garbled or cut.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import re

@@ -1,7 +1,5 @@
 """``python -m tests.sim --seed 119`` replays one world, ``--seeds 2000 --first 0`` tries many."""
 
-from __future__ import annotations
-
 import argparse
 import gc
 import logging

@@ -1,7 +1,5 @@
 """Virtual time and what happens in it: a heap of events, nothing else."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable
 

@@ -5,8 +5,6 @@ its whole log or refuse the directory, and in the end the new log must hold all 
 ``python -m tests.sim.crashes`` runs this too.
 """
 
-from __future__ import annotations
-
 import random
 import sqlite3
 import tempfile

@@ -1,7 +1,5 @@
 """The family ``corruption``: what becomes of one file."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Collection
 

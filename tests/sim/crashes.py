@@ -5,8 +5,6 @@ was begun after it. It may raise ``Damaged`` only if a file was damaged since th
 get into the directory stay as they are.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import random

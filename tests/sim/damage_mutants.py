@@ -3,8 +3,6 @@
 ``python -m tests.sim.damage_mutants`` prints a table: the rule, what finds its mutant, and with which words.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import random

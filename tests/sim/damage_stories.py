@@ -1,7 +1,5 @@
 """Stories of damage, on the product's files. Each ends well, or raises ``Violation`` where a rule is missing."""
 
-from __future__ import annotations
-
 import random
 from contextlib import suppress
 from copy import deepcopy

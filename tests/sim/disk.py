@@ -4,8 +4,6 @@
 becomes durable when ``finish`` runs. ``crash`` drops everything else, as a power cut does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Sequence
 
 import msgspec

@@ -4,8 +4,6 @@ The plain ``Disk`` goes along as the log's dumb twin, so a start that has silent
 whether or not an election would have made a lost write of it.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 

@@ -5,8 +5,6 @@ The product's ``Storage`` and ``FileCheckpoints`` run over it unchanged. A power
 and of the names that were not flushed, and may leave a sector that was being written with other contents.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import random

@@ -1,7 +1,5 @@
 """Small data directories as the product writes them, each with what its node has acknowledged, for ``sweep``."""
 
-from __future__ import annotations
-
 import random
 from contextlib import closing
 from pathlib import Path

@@ -5,8 +5,6 @@ absence costs time and not truth is caught as "LIVENESS"; those that random worl
 own (``test_rules.py``).
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import sys

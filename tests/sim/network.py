@@ -5,8 +5,6 @@ also lost, doubled, overtaken, and old ones come again, even from an earlier lin
 that too. A link may also have a limited bandwidth, so that messages queue on it and arrive in parts.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterable

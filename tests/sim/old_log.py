@@ -3,8 +3,6 @@
 ``tests/system/kept-data`` has directories that those versions wrote themselves.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Sequence
 from pathlib import Path

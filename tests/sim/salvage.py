@@ -11,8 +11,6 @@ the node goes on. The rules:
 5. Reading changes no file.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import random

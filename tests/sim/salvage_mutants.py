@@ -1,7 +1,5 @@
 """The rules by which ``dkv restore`` reads a damaged directory, each with a mutant that switches it off."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Callable, Iterator
 from functools import partial

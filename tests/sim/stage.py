@@ -5,8 +5,6 @@ passes; messages wait in order, one queue a link. ``Truth`` watches. Where the s
 pass with every link at work that is not stalled.
 """
 
-from __future__ import annotations
-
 import random
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Sequence

@@ -6,8 +6,6 @@ anew. *Refused*: another ``StartupError``. Anything else is a failure, and so is
 or one that changes a file of another node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

@@ -1,7 +1,5 @@
 """Damage to the files of a minority loses nothing, in random worlds and in stories, and each rule is needed."""
 
-from __future__ import annotations
-
 import logging
 import os
 import subprocess

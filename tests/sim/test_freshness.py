@@ -1,7 +1,5 @@
 """A read with ``freshness`` sees every write that was acknowledged longer ago than that, and is served in an outage."""
 
-from __future__ import annotations
-
 import random
 from collections import deque
 

@@ -1,7 +1,5 @@
 """Stories of leaders: who may become one, who stays one, how one goes, and what an old one still says."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 import pytest

@@ -1,7 +1,5 @@
 """Stories of members: clusters of one and of two; who joins, who leaves, and who comes back, from where."""
 
-from __future__ import annotations
-
 import pickle
 from typing import Any
 from unittest import mock

@@ -1,7 +1,5 @@
 """Random worlds: whatever happens, nothing acknowledged is lost, no read is stale, and peace brings agreement."""
 
-from __future__ import annotations
-
 import logging
 import multiprocessing
 import os

@@ -3,8 +3,6 @@
 Entry 2 is the first leader's own. A write of 250 bytes fills an append: two of them share it with nobody.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -4,8 +4,6 @@ Election Safety, State Machine Safety, Leader Completeness as "acknowledged mean
 as equal digests at equal indexes, linearizable reads, exactly once. The first violation ends a run, with a sentence.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from msgspec.structs import replace

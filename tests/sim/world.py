@@ -4,8 +4,6 @@
 draws the profile: how many nodes, how nasty the network, whether members change, how large messages may be.
 """
 
-from __future__ import annotations
-
 import hashlib
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """Runs ``dkv-harness chaos`` as a process. ``FORGETFUL`` is a node with a planted bug for a run to find."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

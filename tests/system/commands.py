@@ -1,7 +1,5 @@
 """The commands of ``dkv`` as an operator types them, run in the test's process to spare their imports."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

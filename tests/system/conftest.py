@@ -1,7 +1,5 @@
 """A testbed for each test, ended whatever happens."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

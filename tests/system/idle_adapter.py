@@ -1,7 +1,5 @@
 """An adapter whose nodes only sleep, for tests of what the testbed does around a process."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from dkv_harness.systems import Adapter, Connection, Node, Version

@@ -3,8 +3,6 @@
 ``python -m tests.system.kept_backup [--sharded]`` adds one of this checkout's formats to ``kept-data``, if it is new.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -5,8 +5,6 @@ format has changed: a node that was killed, with a part of its state in a checkp
 archives of older formats stay as they are.
 """
 
-from __future__ import annotations
-
 import argparse
 import http.client
 import io

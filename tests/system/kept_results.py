@@ -4,8 +4,6 @@
 folders as ``kept-results/VERSION.tar.xz``. Run it at each release. The archives of older versions stay as they are.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 import subprocess

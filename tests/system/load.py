@@ -6,8 +6,6 @@ everything, linearizably, at any node. After an unknown outcome a writer goes on
 (Jepsen's rule): so a client's own key ends at its last acknowledged value, or at a later one that was attempted.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 import threading

@@ -1,7 +1,5 @@
 """Runs Locust and other programs as processes, without the variables of dkv and Locust that the caller has set."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

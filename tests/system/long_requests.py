@@ -1,7 +1,5 @@
 """One long request of any kind by any caller, through relays that show its connections and decide its first node."""
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import json

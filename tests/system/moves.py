@@ -1,7 +1,5 @@
 """Moves nodes of a test to new addresses."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

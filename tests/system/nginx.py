@@ -1,7 +1,5 @@
 """A real nginx in front of a test's nodes, with the configuration that the manual gives."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Nodes as processes of a test: what they print, what they answer, how they end."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import signal

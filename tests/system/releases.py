@@ -1,7 +1,5 @@
 """The previous release of dkv, taken from this repository's history, for the tests of upgrades."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

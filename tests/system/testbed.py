@@ -3,8 +3,6 @@
 What the nodes leave behind is part of the evidence: no log may hold a traceback, no process may end by itself.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -6,8 +6,6 @@ after an acknowledgement must see that revision or a later one. A write of unkno
 one never. Law: a record that nobody could have failed (nothing written, a node not asked) is itself a violation.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass

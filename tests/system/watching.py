@@ -1,7 +1,5 @@
 """Watches real nodes, by a client in a thread or by the command ``dkv watch``."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

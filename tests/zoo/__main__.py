@@ -8,8 +8,6 @@ With ``--score SET`` no option is chosen for a mutant: the nodes and the clients
 it needs ``--blame``.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Iterable, Iterator

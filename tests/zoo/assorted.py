@@ -1,7 +1,5 @@
 """Ten mutants in various parts of the node. Only ``--score`` measures them."""
 
-from __future__ import annotations
-
 from dkv.kv.locks import Locks
 from dkv.kv.sharded.migration import Migration
 from dkv.kv.state_machine import KeyValue

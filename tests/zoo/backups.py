@@ -1,7 +1,5 @@
 """Mutants whose backups have the right checksums and the wrong contents."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 from collections.abc import AsyncIterator, Iterator

@@ -1,7 +1,5 @@
 """Seven mutants that need an idle cluster, a lasting fault, or a fault at a particular target."""
 
-from __future__ import annotations
-
 from dkv.client.locking.locks import Tenure
 from dkv.raft.host import Host
 from dkv.raft.log import Log

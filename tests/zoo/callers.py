@@ -1,7 +1,5 @@
 """Mutants that only a caller shows which hangs up, gives up early or asks again."""
 
-from __future__ import annotations
-
 from dkv.api.forwarding.failover import Failover
 from dkv.api.forwarding.repeats import Repeats
 from dkv.api.routes.kv import KeyValueRoutes

@@ -3,8 +3,6 @@
 They act in the process of the testbed, and not in a node. ``test_clients.py`` shows that each breaks its promise.
 """
 
-from __future__ import annotations
-
 from dkv_harness.workloads.owners.model.promises import AnyPromise, Promise, ServicePromise
 
 from dkv.client import AsyncClient, Client

@@ -1,7 +1,5 @@
 """Mutants that agree wrongly: votes, commits, logs that differ, members."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from dkv.raft.election import Candidate

@@ -1,7 +1,5 @@
 """Mutants of counts, which only the workload ``count`` shows."""
 
-from __future__ import annotations
-
 from dkv.kv.state_machine import KeyValue
 from tests.zoo.mutant import Mutant, edit
 

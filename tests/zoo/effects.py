@@ -4,8 +4,6 @@ Their source calls ``ACTS(key, …)``, which is always true, at the point where 
 that ends with ``*`` is a prefix. A mutant that does not know the key says ``ACTS('*')``.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import time

@@ -1,7 +1,5 @@
 """Mutants that keep a key for less than its time to live."""
 
-from __future__ import annotations
-
 from dkv.kv.state_machine import KeyValue
 from tests.zoo.mutant import Mutant, edit
 

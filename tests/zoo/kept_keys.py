@@ -1,7 +1,5 @@
 """Mutants of the history of kept keys, which only the workload ``history`` shows."""
 
-from __future__ import annotations
-
 from dkv.kv.versions import recording
 from tests.zoo.mutant import Mutant, edit
 

@@ -6,7 +6,6 @@ words changed, which reads like a diff: the words must be there exactly once, so
 function says in the node's log when it is first called: a mutant that was not found was at least reached.
 """
 
-from __future__ import annotations
 import __future__
 
 import functools

@@ -1,7 +1,5 @@
 """All mutants of our node by name: what the testbed must be able to find."""
 
-from __future__ import annotations
-
 from tests.zoo.assorted import ASSORTED
 from tests.zoo.backups import BACKUPS
 from tests.zoo.blind_spots import BLIND_SPOTS

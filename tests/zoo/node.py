@@ -4,8 +4,6 @@ Without ``--mutant`` it is the node as it is. With ``--watch`` it is too, but sa
 functions that some mutant replaces.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import sys

@@ -1,7 +1,5 @@
 """Mutants that serve the requests of one connection out of their order: one for each rule of a pipeline."""
 
-from __future__ import annotations
-
 from dkv.api.lane.hot import HotRoutes
 from dkv.api.lane.pipeline import ALONE, Pipeline
 from dkv.api.plans import WritePlan

@@ -4,8 +4,6 @@ A model wrote them from the manual, without reading the workloads or checkers of
 its promise and, for some, a public report of a similar bug. ``test_promises.py`` shows that the promise is broken.
 """
 
-from __future__ import annotations
-
 from dkv.api.guard import Guard
 from dkv.api.routes.txn import TxnRoutes
 from dkv.backup import bootstrap

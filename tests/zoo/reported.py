@@ -3,8 +3,6 @@
 Each puts the mistake of its report into the corresponding place in dkv. They were written without reading the testbed.
 """
 
-from __future__ import annotations
-
 from dkv.cluster.membership import Membership
 from dkv.raft.election import Candidate
 from dkv.raft.leader import LeadershipTransfer, Proposals

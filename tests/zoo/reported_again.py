@@ -4,8 +4,6 @@ Each puts the mistake of its report into the corresponding place in dkv, or in p
 were written without reading the testbed.
 """
 
-from __future__ import annotations
-
 from pysyncobj import SyncObj
 
 from dkv.raft.election import Candidate

@@ -7,8 +7,6 @@ repeats the failed plan. The mutants are read from a file, so that ``chaos`` tak
 Only runs without a violation use up the budget. So a missed mutant has been through all plans of one budget.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

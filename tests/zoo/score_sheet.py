@@ -1,7 +1,5 @@
 """What a score has found so far, and its table. No I/O."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import msgspec

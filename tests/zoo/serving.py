@@ -1,7 +1,5 @@
 """Mutants that answer wrongly: reads that are too old or too new, and a state machine that does something else."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from unittest import mock

@@ -1,7 +1,5 @@
 """Mutants of a sharded cluster: one or more for each invariant in ``dkv/docs/internals/groups.md``, in order."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from dkv.kv.sharded.entries import Part

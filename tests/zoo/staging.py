@@ -1,7 +1,5 @@
 """What the stories of reported bugs share: a staged cluster, its disks, and checks that it serves."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from typing import Any

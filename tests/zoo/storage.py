@@ -1,7 +1,5 @@
 """Mutants that forget: what was promised to be on the disk is not, or is read back wrongly."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable
 from pathlib import Path

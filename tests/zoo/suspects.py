@@ -1,7 +1,5 @@
 """Which of the mutants in a run may have caused a violation, by the keys on which they acted. No I/O."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """The zoo's table: for each mutant how often it was found, how fast, by what; and the control runs. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from statistics import median
 

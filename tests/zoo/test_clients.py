@@ -4,8 +4,6 @@ A test runs only the phases that its mutant needs, with shortened timers, on a r
 script inconclusive, and the test then runs it again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

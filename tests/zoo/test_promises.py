@@ -3,8 +3,6 @@
 A scenario has the name of its mutant, and returns whether the promise was kept.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import ExitStack
 

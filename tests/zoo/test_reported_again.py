@@ -3,8 +3,6 @@
 A story has the name of its mutant, and returns whether the user got what dkv promises.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 from contextlib import ExitStack, suppress

@@ -1,7 +1,5 @@
 """Who is credited with a violation, and how a score goes on."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from pathlib import Path
 

@@ -4,8 +4,6 @@ Some mutants of the clients show that the other judges of ``replies`` can fail t
 inconclusive or moves its reply, and the test then runs it again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import math

@@ -1,7 +1,5 @@
 """The zoo is alive: every mutant still differs from our node and is reached, and the testbed sees one in passing."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import logging

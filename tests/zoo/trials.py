@@ -1,7 +1,5 @@
 """One run of the testbed on one mutant, and what came of it; kept as JSON, so that a long series can be resumed."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -4,8 +4,6 @@ A model wrote them from the manual, the source and public reports of similar bug
 promise, the report, and the check that finds it. ``test_unlucky_moments.py`` has the trials of ``replies``.
 """
 
-from __future__ import annotations
-
 from dkv.api.routes.locks import LockRoutes
 from dkv.api.write_ids import WriteIds
 from dkv.client.transport.connection_aio import Connection

@@ -1,7 +1,5 @@
 """Mutants that tell watchers too little or too much."""
 
-from __future__ import annotations
-
 from math import inf
 
 from dkv.api.events import EventStream

@@ -5,8 +5,6 @@ and, for some, a public report of a similar bug. ``test_watches_and_locks.py`` s
 The first eight act in the client's process, and the last four in the node's.
 """
 
-from __future__ import annotations
-
 from dkv.client.kernel.attempts import Attempts
 from dkv.client.locking.ephemeral import Registration
 from dkv.client.locking.lock_objects import Lock

@@ -8,8 +8,6 @@ A request that must be forwarded releases its share of this node's capacity, and
 capacity.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Final

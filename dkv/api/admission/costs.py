@@ -1,7 +1,5 @@
 """Estimates what a request costs, without parsing it. The unit is one small command of a batch. Does no I/O."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from dkv.api.admission.fair_queue import WINDOW_MIN, Job

@@ -7,8 +7,6 @@ The watchers are sent to the node that has just restarted or joined, if there is
 rolling restart, each other node would soon send them away again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Mapping

@@ -14,8 +14,6 @@ Invariant: a class that has a waiting job also has a running job. So no class st
 another.
 """
 
-from __future__ import annotations
-
 import math
 from collections import OrderedDict
 from collections.abc import Callable

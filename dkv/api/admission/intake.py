@@ -13,8 +13,6 @@ Invariant: a held connection is released after a bounded number of passes. Readi
 protocol has not paused it too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import sys

@@ -1,7 +1,5 @@
 """The limits of the HTTP server, and ``Admission``, which enforces the limits on requests in flight."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass

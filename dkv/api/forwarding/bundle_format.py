@@ -3,8 +3,6 @@
 Decoding relies on their type annotations, so this module is not compiled.
 """
 
-from __future__ import annotations
-
 from dkv.sharding.rpc import Request
 
 Write = tuple[str, str, dict[str, str], bytes]

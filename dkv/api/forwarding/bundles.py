@@ -16,8 +16,6 @@ Invariant: each write in a bundle has an idempotency id and a cluster timestamp 
 it twice. Both come from the write's client, or are added by this node (``dkv.api.stamps``).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ other node would refuse, and most other clients drop their access token. Once th
 own history of changes, the relay ends and this node serves the watch itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import AsyncGenerator

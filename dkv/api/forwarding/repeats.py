@@ -6,8 +6,6 @@ Invariant: if an attempt of a write may have taken effect, the write is resent o
 idempotency id with a timestamp, which keeps the write from being applied twice (``dkv.api.stamps``).
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Final

@@ -7,8 +7,6 @@ of its batch by more than one commit. A write that would have to wait is *declin
 forwarding node resends it by HTTP.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

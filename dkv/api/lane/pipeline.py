@@ -17,8 +17,6 @@ A group may refuse a request, because the key moves to another group or the lead
 retry would take effect out of order, so the client gets the refusal.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from enum import Enum, auto
 from typing import Final

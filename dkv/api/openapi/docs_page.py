@@ -3,8 +3,6 @@
 Both are built at their first request, so that they do not slow down the node's start.
 """
 
-from __future__ import annotations
-
 import re
 from base64 import b64encode
 from collections.abc import Sequence

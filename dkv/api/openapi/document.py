@@ -5,8 +5,6 @@ and replies of each. A route without an entry is still listed, but fails a test.
 types that the handlers read and write.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import groupby

@@ -1,7 +1,5 @@
 """What ``/openapi.json`` says about each route. A new route needs an entry here."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """``GET /v1/backup``: streams the whole state of the cluster as one file, as fast as the client reads it."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Final

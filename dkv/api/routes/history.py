@@ -1,7 +1,5 @@
 """The routes ``/v1/history``, which list and purge the changes of kept keys, and say which prefixes are kept."""
 
-from __future__ import annotations
-
 import logging
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Callable

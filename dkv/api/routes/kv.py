@@ -4,8 +4,6 @@
 out in the ``Store``, and ``replies`` makes the body of the reply.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Any, Final

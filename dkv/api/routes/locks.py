@@ -15,8 +15,6 @@ Invariants:
   attempt of the same request was waiting for that lock at this node when it was granted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress

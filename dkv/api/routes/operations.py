@@ -3,8 +3,6 @@
 ``dkv.node.status`` implements it. Its methods treat errors and deadlines like those of ``dkv.store.contract.Keys``.
 """
 
-from __future__ import annotations
-
 from typing import Any, Protocol
 
 from dkv.backup.take import Backup

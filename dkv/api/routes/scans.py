@@ -3,8 +3,6 @@
 ``GET /v1/count`` counts them.
 """
 
-from __future__ import annotations
-
 from base64 import b64encode
 from collections.abc import Iterable
 from functools import partial

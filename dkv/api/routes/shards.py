@@ -3,8 +3,6 @@
 They also set the numbers of Raft groups and replicas.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

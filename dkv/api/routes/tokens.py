@@ -1,7 +1,5 @@
 """The routes ``/v1/tokens``, by which admins create, list, change and revoke the tokens that ``guard`` checks."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping
 from typing import Annotated, Final

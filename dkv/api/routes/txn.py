@@ -10,8 +10,6 @@ A transaction that only reads is served like a linearizable get, by any node and
 idempotency id, it does go through the log, so that a retry gets the original response.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Any, Final

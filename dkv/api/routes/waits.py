@@ -1,7 +1,5 @@
 """``GET /v1/wait/{key}``: answers once the key exists, is gone, or differs from a revision (``dkv.watch.waits``)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import lru_cache
 from typing import Final

@@ -11,8 +11,6 @@ If a call has waited for so long that it would probably time out, a newer call i
 call gets ``Timeout`` when its time is over.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Final

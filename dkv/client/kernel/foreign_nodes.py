@@ -10,8 +10,6 @@ Invariant: no foreign node serves the client.
   ``WipeCheck`` decides that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Final
 

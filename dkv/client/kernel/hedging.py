@@ -19,8 +19,6 @@ The first request stays open, and the first answer ends the call (Dean and Barro
   request is sent after a longer wait, so that the requests do not fill a link that is only slow.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from dkv.client.kernel.attempts import Attempt

@@ -7,8 +7,6 @@ A node counts as slow only in comparison with the other nodes. So if the whole c
 All of this is only a hint: a wrong measurement costs time or a request, and never causes a wrong answer.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

@@ -7,8 +7,6 @@ The client's clock only decides when to ask for a new mark. An old mark is as sa
 likely to refuse it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -4,8 +4,6 @@ Invariant: a result from the cluster's state machine (an answer, ``CasMismatch``
 without such a result ends as ``not_applied`` only if every attempt said so, and otherwise as ``UnknownOutcome``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from dkv.client.requests.calls import Command

@@ -3,8 +3,6 @@
 That is the loop in which the program acquired the lock or set the ephemeral key.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Validates ``on_lost`` callbacks. An unusable callback is refused up front, and not when the lock or key is lost."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from functools import partial

@@ -7,8 +7,6 @@ in order.
 Invariant: a release times out only if no release in its queue has succeeded during its whole timeout.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

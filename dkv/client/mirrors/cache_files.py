@@ -9,8 +9,6 @@ Invariants:
   of root's, it leaves another user's file alone, which that user could not replace in turn.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """Saves a mirror's newest state in a thread, so that a slow disk delays no change."""
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 from typing import Final

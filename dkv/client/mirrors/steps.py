@@ -1,7 +1,5 @@
 """The steps that a mirror's state machine asks of its thread or task. A step ends with a result or a ``DkvError``."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from typing import Any, NamedTuple, TypeVar
 

@@ -7,8 +7,6 @@ The ``isinstance`` checks name the usual concrete type first, as in ``(dict, Map
 type takes microseconds.
 """
 
-from __future__ import annotations
-
 import math
 import os
 from base64 import b64encode

@@ -1,7 +1,5 @@
 """The calls that list the changes of kept keys, and manage which prefixes are kept. Does no I/O."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta

@@ -5,8 +5,6 @@ format and its ``outcome`` or ``code`` says so. Any other error reply has the ou
 never accepted as an answer, whatever the status.
 """
 
-from __future__ import annotations
-
 from base64 import b64decode
 from collections.abc import Callable, Mapping
 from typing import Any

@@ -7,8 +7,6 @@ The copy is only an optimisation. Nodes check for themselves which group owns a 
 redirect, and never causes a wrong answer.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection
 from typing import Annotated

@@ -5,8 +5,6 @@ where the page after that begins. Each page is a call of its own, with the clien
 read.
 """
 
-from __future__ import annotations
-
 import threading
 import weakref
 from base64 import b64decode

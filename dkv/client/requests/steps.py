@@ -1,7 +1,5 @@
 """The steps that a call's state machine (``core.Operation``) asks its client to take, and the outcomes it receives."""
 
-from __future__ import annotations
-
 import math
 from enum import StrEnum
 from typing import TypeVar

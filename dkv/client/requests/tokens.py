@@ -1,7 +1,5 @@
 """The calls that manage access tokens. Does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -3,8 +3,6 @@
 A transaction is immutable. Each step returns a new one, so that a partly built transaction can be reused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any

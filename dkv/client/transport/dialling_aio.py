@@ -1,7 +1,5 @@
 """Opens connections to nodes in an event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """The clients' HTTP/1.1: encodes requests and parses replies. Pure; llhttp does the parsing."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import httptools

@@ -8,8 +8,6 @@ No lock is shared between callers, so this module is safe in signal handlers and
 concurrent callers start two lookups of the same name, which is harmless.
 """
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """A request on its own connection in an event loop, whose reply is read as it arrives. Used for watches."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Final, cast

@@ -4,8 +4,6 @@ At exit, OpenSSL frees its global locks, and a daemon thread that is inside Open
 SIGSEGV. A thread that only waits for a node is harmless, since Python stops it before it calls OpenSSL again.
 """
 
-from __future__ import annotations
-
 import atexit
 from typing import Final
 

@@ -8,8 +8,6 @@ The file is also loaded again if gevent or eventlet has patched ``ssl`` since, a
 older context cannot wrap their sockets.
 """
 
-from __future__ import annotations
-
 import _ssl
 import os
 import socket

@@ -7,8 +7,6 @@ Invariants: a handshake is either kept here or owned by one attempt, and only th
 There is no lock, so any thread or signal handler may dial.
 """
 
-from __future__ import annotations
-
 import ssl
 import time
 from abc import ABC, abstractmethod

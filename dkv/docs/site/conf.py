@@ -3,8 +3,6 @@
 The pages stay plain Markdown. The navigation is made from the index's table of pages, so there is only one such list.
 """
 
-from __future__ import annotations
-
 import gc
 import posixpath
 import re

@@ -1,7 +1,5 @@
 """Gossip's UDP socket: reads datagrams in batches, and sends them."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable

@@ -4,8 +4,6 @@
 waiting datagrams are read before a timer fires, because they may hold the acks that the timer waits for.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from functools import partial

@@ -6,8 +6,6 @@ Network traffic can cause any number of lines, so lines are rate-limited. If lin
 written reports how many.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from datetime import UTC, datetime

@@ -9,8 +9,6 @@ Invariant: a failed write may lose the contents of these files, but it never sto
 start only if a file cannot be read or the keyring is invalid.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

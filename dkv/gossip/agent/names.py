@@ -1,7 +1,5 @@
 """Resolves host names. Nothing is cached, because a name may soon point to another host."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Reads one message from a TCP connection, with limits on memory and on how long the event loop is blocked."""
 
-from __future__ import annotations
-
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final

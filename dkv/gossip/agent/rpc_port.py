@@ -4,8 +4,6 @@ Cluster members do not use this port. A connection writes only as fast as its cl
 ``RpcSession``, which limits its size.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable, Coroutine, Mapping

@@ -1,7 +1,5 @@
 """Binds a member's UDP and TCP sockets. memberlist requires both on the same port."""
 
-from __future__ import annotations
-
 import errno
 import socket
 from contextlib import suppress

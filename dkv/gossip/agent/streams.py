@@ -1,7 +1,5 @@
 """Gossip's TCP connections, outgoing and incoming. Each carries one request and at most one answer."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """Read-only views of the gossip state for the rest of the node: the members' statuses, and gossip's metrics."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Final

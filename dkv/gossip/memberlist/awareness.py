@@ -6,8 +6,6 @@ without even a *nack*. A nack is sent by another member that was asked to ping t
 the target either.
 """
 
-from __future__ import annotations
-
 
 class Awareness:
     """The local health score, from 0 (healthy) to ``multiplier_max - 1``."""

@@ -7,8 +7,6 @@ A suspected member is declared dead when a timer expires, unless it *refutes* th
 announcing that it is alive, with a higher *incarnation* number. Only the member itself may raise that number.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import NamedTuple

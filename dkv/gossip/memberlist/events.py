@@ -5,8 +5,6 @@ events, ``MemberFailed`` and ``MemberLeft``. The Serf layer may treat the two al
 leaves from its own messages.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from dkv.gossip.wire.messages import Ping

@@ -4,8 +4,6 @@ Each member processes the entries that it receives as if they were gossiped aliv
 A push/pull gives a new member the full member list. It also delivers updates that a member missed in gossip.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from dkv.gossip.memberlist.claims import Claims, announcement

@@ -1,7 +1,5 @@
 """Outgoing datagrams, and the queue of broadcasts that are added to those datagrams when there is space left."""
 
-from __future__ import annotations
-
 from bisect import insort
 from collections.abc import Callable
 from itertools import count

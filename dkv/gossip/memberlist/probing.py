@@ -13,8 +13,6 @@ A target that is already suspected gets the suspicion together with the ping, so
 (Lifeguard's "buddy system").
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ All members of a cluster should use the same profile. For example, a member on `
 peers on ``lan`` expect.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from typing import Final

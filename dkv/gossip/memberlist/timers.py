@@ -1,7 +1,5 @@
 """Named timers for the SWIM state machine. The caller supplies the time, and takes the timers that are due in order."""
 
-from __future__ import annotations
-
 import heapq
 import math
 from enum import IntEnum

@@ -4,8 +4,6 @@ A *query* is a request that is gossiped to all members. Each member sends its an
 the query.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from typing import Final

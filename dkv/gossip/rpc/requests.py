@@ -5,8 +5,6 @@ the command has one. Unlike the gossip protocol, RPC uses different msgpack type
 are expected, the parser accepts both types.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final
 

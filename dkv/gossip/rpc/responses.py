@@ -6,8 +6,6 @@ line or answer. Each record has a header of its own, with the sequence number of
 Text and bytes are encoded as two different types, as in the current msgpack specification.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from ipaddress import ip_address
 

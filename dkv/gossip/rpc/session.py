@@ -6,8 +6,6 @@ returns the bytes for the client. If a join names a host, the I/O layer must res
 The session behaves like HashiCorp's Serf agent. Even the error messages are the same, because scripts parse them.
 """
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final

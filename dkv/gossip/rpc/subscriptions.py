@@ -1,7 +1,5 @@
 """An RPC connection's subscriptions to events and to the log."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

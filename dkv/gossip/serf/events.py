@@ -1,7 +1,5 @@
 """The outputs of the ``Serf`` state machine: events for its user, and actions for the layers below it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import StrEnum
 

@@ -4,8 +4,6 @@ The expressions come from the network, and Python's ``re`` backtracks: forty cha
 RE2 has Go's syntax and searches in time linear in the text. This module is the only one that imports it.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 EXPRESSION_CHARACTERS_MAX: Final = 1024

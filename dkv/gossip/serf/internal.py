@@ -5,8 +5,6 @@ it, so a missing answer can make a peer lose its name. A missing answer about ke
 whole cluster.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final
 

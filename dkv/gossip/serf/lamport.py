@@ -6,8 +6,6 @@ Each message carries the current time of its sender's clock. The sender then adv
 a receiver does, so that its next message has a later time.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from dkv.gossip.wire.particulars import U64_MAX

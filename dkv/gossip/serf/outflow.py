@@ -1,7 +1,5 @@
 """Serf's three broadcast queues, in order of priority: intents (join and leave announcements), queries, user events."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from dkv.gossip.memberlist.outbox import Broadcasts

@@ -16,8 +16,6 @@ An intent that is not newer than the last one does nothing at all. Failed and le
 the list) after a day, or *pruned* earlier if a leave intent asks for that. See also ``LEFT_KEPT``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import Enum
 from typing import Final, NamedTuple

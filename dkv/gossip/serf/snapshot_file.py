@@ -9,8 +9,6 @@ The lines are ``alive: NAME HOST:PORT``, ``not-alive: NAME``, ``clock: N``, ``ev
 line is skipped, since a crash may leave a partial line at the end.
 """
 
-from __future__ import annotations
-
 from ipaddress import ip_address
 from typing import Final
 

@@ -4,8 +4,6 @@ As in Serf, it has 512 slots, indexed by Lamport time. An event whose Lamport ti
 rejected, because its slot may have been reused.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from dkv.gossip.serf.lamport import LamportClock

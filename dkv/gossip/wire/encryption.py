@@ -7,8 +7,6 @@ No other gossip module imports ``cryptography``. This module imports it only whe
 without encryption starts faster.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import json

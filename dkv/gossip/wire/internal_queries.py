@@ -1,7 +1,5 @@
 """The payloads and answers of Serf's internal queries (``_serf_*``), and their encoding."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import IntEnum, StrEnum
 

@@ -7,8 +7,6 @@ An *agent* is HashiCorp's own Serf program. A *compound* is several messages in 
 exchange of two members' whole states over TCP.
 """
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 

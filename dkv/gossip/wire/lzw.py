@@ -5,8 +5,6 @@ output, since one kilobyte can expand to hundreds of kilobytes. There is no enco
 their messages, but dkv never does.
 """
 
-from __future__ import annotations
-
 from dkv.gossip.wire.limits import (
     BadPacket,
 )

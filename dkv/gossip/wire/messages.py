@@ -8,8 +8,6 @@ Vsn that is too short, which crashes old Serf agents. So every decoded message i
 forward.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import IntEnum
 from typing import Final

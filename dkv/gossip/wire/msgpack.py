@@ -9,8 +9,6 @@ takes 60 bytes of memory per input byte. It also cannot distinguish text from ``
 as this module, but that does not matter at a few hundred messages per second.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final

@@ -8,8 +8,6 @@ budget of bytes, messages and depth for the whole datagram. A part that is not u
 version, is skipped and the others are kept, since an ack may be among them.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Encodes and decodes the fields that describe a member: name, address, protocol versions, and metadata with tags."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from ipaddress import IPv6Address, ip_address
 from typing import Final, NamedTuple

@@ -7,8 +7,6 @@ Invalid entries, in the member table or in Serf's state, are skipped and counted
 entry forever, so rejecting the whole message would break all exchanges.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import IntEnum
 

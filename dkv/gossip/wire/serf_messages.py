@@ -6,8 +6,6 @@ A field named ``ltime`` is a Lamport time. Membership changes, user events and q
 clock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import IntEnum, IntFlag
 from typing import Final

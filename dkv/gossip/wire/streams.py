@@ -9,8 +9,6 @@ after a message, so the reader must find its end by parsing. It scans each byte 
 when the struct is complete.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Generator
 from typing import Final, TypeVar

@@ -5,8 +5,6 @@
 repeat and to apply late, so any node can finish a transaction or a move that a dead node started.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Final
 

@@ -4,8 +4,6 @@ Prepared transactions and a group's queue of waiting requests (``dkv.sharding.lo
 two requests conflict.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 import msgspec

@@ -8,8 +8,6 @@ Invariant: a slot has at most one owner, because the source makes the last copy 
 watchers never see rows of a slot that the group does not own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import chain, takewhile
 from typing import Final

@@ -6,8 +6,6 @@ coordinator's *floor*. The group refuses to vote anew on a transaction at or bel
 does no harm, and no clock is needed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

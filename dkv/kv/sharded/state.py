@@ -8,8 +8,6 @@ group serves a key is decided here, when an entry is applied and when a read is 
 retry, but never a wrong answer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, Protocol
 

@@ -6,8 +6,6 @@ separate commit decision. The outcome is computed from the votes, so every node 
 outcome.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Collection, Sequence
 from operator import itemgetter

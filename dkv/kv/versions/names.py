@@ -7,8 +7,6 @@ A key's newest version has a fixed name, so that a write finds it with one looku
 name. The names sort by key, and then from the newest version to the oldest.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from itertools import count
 from typing import Final

@@ -1,7 +1,5 @@
 """Finds the commands that may change kept keys, and gives them a ``Note``, so that they are recorded."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 from typing import Final

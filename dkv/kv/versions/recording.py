@@ -6,8 +6,6 @@ So a retry or a failed comparison records nothing, and no kind of command needs 
 The limits here decide how log entries are applied, so a change of them needs a new feature level.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import chain
 from typing import Final

@@ -4,8 +4,6 @@ All of it is one system row, so that a compare-and-swap on that row keeps two ad
 Times are wall times in microseconds since 1970.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

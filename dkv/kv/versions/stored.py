@@ -1,7 +1,5 @@
 """The value of a version's row. Decoding relies on the type annotations, so this module is not compiled."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -16,8 +16,6 @@ Invariant: a checkpoint of another cluster is never loaded, overwritten or delet
 needs its file name, and is then renamed to ``foreign-checkpoint-…``.
 """
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import logging

@@ -9,8 +9,6 @@ confirmed placement table does not list the node for that group. A lost marker o
 stricter. A stale marker only postpones that check until the replica is opened.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import closing, suppress
 from pathlib import Path

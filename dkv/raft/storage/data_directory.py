@@ -5,8 +5,6 @@ later). Any other failure of a write or an fsync leaves unknown bytes on the dis
 (``FatalError``).
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import pwd

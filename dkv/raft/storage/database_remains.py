@@ -4,8 +4,6 @@ The result is used to convert the log to the current format, and by ``dkv restor
 CRC, so a row is either correct or left out. Invariant: every row that is left out is reported as damage.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 

@@ -5,8 +5,6 @@ a damaged WAL frame. This module accepts the same frames as SQLite, but also rep
 format is in section 4 of SQLite's "Database File Format".
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final, NamedTuple
 

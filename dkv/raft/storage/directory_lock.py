@@ -9,8 +9,6 @@ file ``lock``. From then on no file is created, renamed or deleted. After at mos
 the log fail too. These operations raise ``ForeignFiles``, which stops the node.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import threading

@@ -5,8 +5,6 @@ each entry. No block or command is decoded. An open excerpt never blocks the rep
 readable when a newer checkpoint replaces it, and because entries never change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from operator import itemgetter
 from typing import Final

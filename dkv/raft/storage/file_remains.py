@@ -7,8 +7,6 @@ have not been overwritten yet are used in its place.
 Invariant: an entry is kept across a gap in the sequence only if no leader can have replaced it meanwhile.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 
 from dkv.raft.contracts import Change, Entry, GroupId, GroupState

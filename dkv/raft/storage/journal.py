@@ -17,8 +17,6 @@ Invariant: the last flushed record has both copies before anything else is writt
 it, even if that record begins a new generation. So a crash leaves both copies of the last flushed record.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Collection, Sequence
 from pathlib import Path

@@ -5,8 +5,6 @@ tried again. The assertions check Raft's invariants: a term never falls, a node 
 entries are never truncated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from enum import StrEnum
 from typing import Final

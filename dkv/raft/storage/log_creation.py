@@ -14,8 +14,6 @@ the new files. After it, versions before 0.6 refuse the directory, and any other
 is allocated before the old files are touched, so a full disk leaves them unchanged.
 """
 
-from __future__ import annotations
-
 import logging
 import secrets
 from collections.abc import Sequence

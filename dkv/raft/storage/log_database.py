@@ -8,8 +8,6 @@ has the tables ``node``, ``groups`` and ``entries``. Each row has a CRC, because
 ``database_remains`` reads this kind.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import struct
 import tempfile

@@ -12,8 +12,6 @@ If the log and a checkpoint disagree, the log is right, because of the order in 
   checkpoint.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass, replace

@@ -8,8 +8,6 @@ only after the entries that originally preceded it. If the logs show that furthe
 missing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import NamedTuple

@@ -5,8 +5,6 @@ last free space of a disk, its *reserve*, is kept for deletes. The last quarter 
 and membership changes.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Final, Protocol
 

@@ -7,8 +7,6 @@ The module ``log_files`` manages the files. They are created when the node's ide
 version's log in SQLite is converted when it is opened (see ``log_creation``).
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import closing

@@ -3,8 +3,6 @@
 Its rate shows what a Python HTTP server that does no work achieves on this machine at that moment.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import uvloop

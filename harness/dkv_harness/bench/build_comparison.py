@@ -7,8 +7,6 @@ Half is a compromise. If the whole interval had to exceed the full tolerance, a 
 twice the tolerance. If it only had to exceed zero, equal builds would fail too often.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ A cell is one workload configuration, a peer is a system that dkv is compared wi
 that sends the load. In this module, a ``Block`` holds all samples of one system in one cell.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 
 from dkv.notation import counted

@@ -4,8 +4,6 @@ A cell is one workload configuration, and a figure is a measurement that is a si
 one property, such as the number of requests in flight, form a curve along that property.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from random import Random
 

@@ -5,8 +5,6 @@ uses that build's client library, and for the same reason it imports nothing fro
 TASKS KEYS SECONDS, and it prints a JSON object with fields of ``LoadResult``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

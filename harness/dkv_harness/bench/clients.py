@@ -5,8 +5,6 @@
 own client library and its own ``dkv`` command.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import random

@@ -5,8 +5,6 @@ connection has had a reply, and stops at the last reply. The generator runs in i
 system whose protocol is implemented in ``wires``, and is also used to preload their keys.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

@@ -4,8 +4,6 @@
 figures (single numbers such as failover times), and writes the summary.
 """
 
-from __future__ import annotations
-
 import compileall
 import json
 import math

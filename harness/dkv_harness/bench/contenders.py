@@ -8,8 +8,6 @@ nodes follow one leader, and that leader has acknowledged a write.
 Invariant: no node's status is polled while it is under load.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import sys

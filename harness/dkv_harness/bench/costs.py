@@ -6,8 +6,6 @@ they are dirtied. Network use ("wire") is the TCP payload between the nodes in b
 ``ss`` reports it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import re

@@ -4,8 +4,6 @@
 needless elections, and ``install`` measures how a node joins. The systems take turns after every start or kill.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

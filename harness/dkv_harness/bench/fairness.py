@@ -4,8 +4,6 @@ Each system is tried briefly with several numbers of connections, and is then me
 A period of load counts only if the servers' request counter agrees with the load generator's count.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 
 HOPELESS = 0.4

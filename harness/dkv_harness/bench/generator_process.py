@@ -4,8 +4,6 @@ In the benchmark's own process, other work would delay the generator's sending a
 report its own CPU time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

@@ -4,8 +4,6 @@ For ``--round-trip``, the nodes run in a ``KernelNetwork``, whose relay delays t
 ``--flush``, each node runs under ``slow_flushes``. The load generator's own packets are not delayed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """``HttpContender`` is the base class for benchmarked systems with a JSON API. It supports closed and open loops."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

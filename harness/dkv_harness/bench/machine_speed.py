@@ -4,8 +4,6 @@ A benchmark measures it before each cell (workload configuration), since the spe
 minutes.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager

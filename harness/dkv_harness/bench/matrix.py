@@ -4,8 +4,6 @@
 system skips the cells that it does not support, and the run says so.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Sequence
 from fnmatch import fnmatchcase

@@ -5,8 +5,6 @@ Each client has its own connection, and one request in flight. Unlike in ``bench
 multiplexes requests.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from typing import NamedTuple

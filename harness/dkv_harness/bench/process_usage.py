@@ -1,7 +1,5 @@
 """Reads what the processes of a cluster have used: CPU time, memory and disk."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """Shows a benchmark's progress: as a live table on a terminal, and otherwise line by line."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterator, Sequence

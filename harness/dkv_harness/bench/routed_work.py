@@ -1,7 +1,5 @@
 """Builds the requests that a ``RoutedLoad`` sends in the sharding benchmark. No I/O."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

@@ -12,8 +12,6 @@ is repeated if the leader changed, if the servers' request counter disagrees wit
 machine stalled.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -4,8 +4,6 @@ Every result is written to disk at once. If a node crashes, the measurement on i
 results of an incomplete cluster would be mistaken for those of a complete one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import sys

@@ -4,8 +4,6 @@ These compare one system with itself at different sizes, so the sizes must be me
 size is therefore measured in each round. The load is sets of 16 bytes at the leader, on 64 connections.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Mapping, Sequence

@@ -5,8 +5,6 @@ whose labels are in the module ``wording``. The module ``commands`` runs the par
 ``--figures``. A *block* is one measured period of load.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

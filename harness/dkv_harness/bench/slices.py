@@ -8,8 +8,6 @@ and gives one sample for each build and workload. Confidence intervals are compu
 slices.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

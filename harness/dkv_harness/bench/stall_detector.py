@@ -1,7 +1,5 @@
 """``StallDetector`` notices when the machine or its disk stops during a measurement."""
 
-from __future__ import annotations
-
 import threading
 import time
 from pathlib import Path

@@ -4,8 +4,6 @@ The summary depends only on the run's stored files, and is reproducible byte for
 manifest. A cell is one workload configuration, and a figure is a measurement that is a single number.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from random import Random

@@ -5,8 +5,6 @@ the sets, so the system is otherwise idle. All connections stay open. For each s
 and a round's result is the median of these delays.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import time

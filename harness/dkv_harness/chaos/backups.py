@@ -1,7 +1,5 @@
 """Takes backups while faults are active. At the end it restores each into a new cluster and checks the contents."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

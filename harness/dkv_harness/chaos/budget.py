@@ -14,8 +14,6 @@ budget happens to end. It makes the series undecided only if it was the first ru
 A run whose services checked no promise is left out too, unless no other run makes up for it.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence

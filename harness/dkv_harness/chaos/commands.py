@@ -3,8 +3,6 @@
 It turns the options into plans and a ``Setting``, and ``execution`` runs those.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import random

@@ -1,7 +1,5 @@
 """``Coverage`` adds up what the runs of a series have tested, and says what they left out and why. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 

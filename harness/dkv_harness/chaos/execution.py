@@ -1,7 +1,5 @@
 """Runs a plan on real nodes: as a single run (``execute``), as one of a series (``run_or_keep``), or for shrinking."""
 
-from __future__ import annotations
-
 import math
 import re
 import shlex

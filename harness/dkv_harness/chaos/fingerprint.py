@@ -3,8 +3,6 @@
 A version number cannot show that, since it stays the same while a bug is being fixed.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Runs a *flood* (heavy background load) beside a run's clients and faults, and checks that it made progress."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -6,8 +6,6 @@ depose the leader while a key is about to expire, and then make the same node th
 restart all nodes, which must not stop that timer, cost a key any of its TTL, or start its TTL again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Names the check that a healthy majority serves during faults, which ``chaos.episodes.service`` makes."""
 
-from __future__ import annotations
-
 import re
 
 from dkv_harness.faults.plan.steps import NodeFault

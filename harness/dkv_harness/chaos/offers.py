@@ -3,8 +3,6 @@
 They depend on the options, on the system under test, and on what this machine can inject.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import fields, replace
 from typing import Any

@@ -5,8 +5,6 @@ which the run was started. If the current folder has these files too, it is pref
 that the user is working on, which may be in another checkout.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import stat

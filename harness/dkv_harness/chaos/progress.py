@@ -1,7 +1,5 @@
 """Shows a run's progress: as a few lines that update in place on a terminal, and as an occasional line elsewhere."""
 
-from __future__ import annotations
-
 import logging
 import sys
 import time

@@ -1,7 +1,5 @@
 """Renews the nodes' certificates during a run, and checks that the nodes have loaded the new ones."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 A plan fixes the operations and faults but not the timing of real processes, so one replay often misses a race.
 """
 
-from __future__ import annotations
-
 import shutil
 import sys
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 It prints a line for each seed and rewrites the summary files, so they are up to date if the command is interrupted.
 """
 
-from __future__ import annotations
-
 import shlex
 import sys
 import textwrap

@@ -8,8 +8,6 @@ to live. When a marker's slot has moved, the client reads the key, and repeats t
 again. The client also sends the same transaction, with one id, to two nodes at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Callable, Sequence

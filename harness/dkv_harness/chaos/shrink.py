@@ -7,8 +7,6 @@ Invariants: the returned plan failed at least as often as every plan that was ac
 if it is expected to end within the time limit.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Sequence

@@ -3,8 +3,6 @@
 The choice depends on the run's plan and on the features of the system under test.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Sorts the verdicts of many seeds into new violations, known ones and the rest, and summarises them. No I/O."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Mapping, Sequence

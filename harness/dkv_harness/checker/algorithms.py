@@ -4,8 +4,6 @@ A search works on configurations. A configuration is a possible state of the key
 operations that have already taken effect.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from dkv_harness.checker import cycles, ranks, zones

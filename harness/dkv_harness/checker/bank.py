@@ -5,8 +5,6 @@ order of the transfers that produces the balances of each read. If the initial b
 from the first read in that order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple

@@ -13,8 +13,6 @@ The search that computes a cut must not merge the states that no operation has r
 later operation may still read any of them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any

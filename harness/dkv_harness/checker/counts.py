@@ -5,8 +5,6 @@ answers reveal the *step*, the number of transactions that have taken effect. Su
 the one that was known when its request began, or a step that has not been sent yet.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable
 

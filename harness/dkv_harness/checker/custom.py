@@ -4,8 +4,6 @@ It is a class with an ``initial`` state and a method ``step(state, operation)``.
 operation is possible in that state, and the next state.
 """
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import Iterator, Sequence
 from functools import partial

@@ -12,8 +12,6 @@ cycle. An append that was never read comes after all reads of its list's longest
 outcome is left out if none of its appends was read.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Mapping, Sequence

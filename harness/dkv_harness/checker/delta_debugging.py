@@ -4,8 +4,6 @@ The checker's explanations use it on operations, and ``chaos --shrink`` on fault
 that only tries removing each chunk, and never keeping a chunk alone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 

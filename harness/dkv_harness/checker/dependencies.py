@@ -5,8 +5,6 @@ operation. Only a few operations of a long history are ever examined. So the wri
 register through an index.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence

@@ -18,8 +18,6 @@ Of the numbered rules in ``search``, these apply here:
 - Rule 8: a node is skipped if it differs from a visited one only by having used more actions of unknown outcome.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

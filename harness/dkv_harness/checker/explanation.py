@@ -5,8 +5,6 @@ which earlier answer rules that out. The wording depends on the algorithm that f
 proof has a function here.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Collection, Iterable, Sequence, Sized
 from dataclasses import replace

@@ -8,8 +8,6 @@ Operations of unknown outcome are left out, because no answered operation can de
 answered, then no client knows its token.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import NamedTuple

@@ -10,8 +10,6 @@ Checking the fencing tokens alone would not be enough, because they stay in orde
 separate rule checks that two holders of a lock never get the same token. That rule applies even while a clock is wrong.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ A history does not state them all, so the user gives them. If a history is not l
 other assumptions under which it would be.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace

@@ -9,8 +9,6 @@ kept only together with every write that may have produced the state that it saw
 - For a state that grows step by step, such as a list, these are the appends whose elements the read saw.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from dataclasses import replace as replaced

@@ -8,8 +8,6 @@ With one Raft group, each batch writes all folders, and a snapshot must show the
 dkv guarantees atomicity only within one hash tag, so each folder is checked separately.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 

@@ -3,8 +3,6 @@
 A model is the sequential specification of a data type, such as a register, against which a history is checked.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any

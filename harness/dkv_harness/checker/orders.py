@@ -10,8 +10,6 @@ times. If the relaxed problem has no valid order, the real one has none either. 
 optional operations twice, the search restarts, and limits those operations to one use.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum

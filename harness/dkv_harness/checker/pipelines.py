@@ -5,8 +5,6 @@ order visible, each sender has keys of its own, and sets them to 1, 2, 3 and so 
 take effect at any later time, so it is never a violation if a get returns that set's number.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterator, Sequence

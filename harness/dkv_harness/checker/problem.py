@@ -9,8 +9,6 @@ return. Times are positions (indexes of events) in the history. An action is *kn
 ``actions.Kind``, and the numbered rules in the module docstring of ``search``.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Sequence

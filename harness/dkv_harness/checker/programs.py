@@ -5,8 +5,6 @@ transaction of unknown outcome becomes one program for each of its branches (the
 become checks or puts of all matching keys that the history ever writes.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise, takewhile

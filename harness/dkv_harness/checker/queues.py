@@ -1,7 +1,5 @@
 """The queue model: first in, first out. A dequeue of an empty queue returns nothing."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from functools import partial

@@ -14,8 +14,6 @@ linearizable exactly if no operation ended before another one of lower rank bega
 For growing values that have no ranks, such as counters, ``refute_growth`` finds the most common violations.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace

@@ -44,8 +44,6 @@ Ten rules keep the set small. Each is safe because any linearization can be rear
   written until all other actions that end before that moment are placed (``problem.Stays``).
 """
 
-from __future__ import annotations
-
 from bisect import insort
 from typing import Final, NamedTuple
 

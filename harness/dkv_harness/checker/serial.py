@@ -15,8 +15,6 @@ following rules keep the search small. Each is safe because any valid order can 
 - A key is dropped from the state when its last reader has returned.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 

@@ -13,8 +13,6 @@ this applies to the writes of both branches. Excusing an operation only permits 
 contradict each other, whatever the excused ones did.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

@@ -4,8 +4,6 @@ These are the transactions of Jepsen's checkers Elle and Knossos. All keys form 
 what Elle calls strictly serializable. ``cycles`` checks transactions over lists, and ``serial`` those over registers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """The checker's results, for each key and for the whole history."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from enum import IntEnum
 

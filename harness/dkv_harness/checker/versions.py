@@ -4,8 +4,6 @@ Each key has one writer, and each set has a value of its own. So a version can b
 deletion shows as a gap: the next version's old value, or the key's final value, does not follow from the one before.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass

@@ -8,8 +8,6 @@ This model is only for histories that contain ``watch`` operations. A chaos run 
 history. The module ``watches`` checks those, using the revisions that they receive.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial

@@ -9,8 +9,6 @@ Every written value is unique, so an event identifies its write. The invariants 
 - No watcher lags for long while a majority that it can reach makes progress.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Formats values, operations and spans of time for the checker's sentences and tables."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -17,8 +17,6 @@ clusters:
 An operation of unknown outcome took effect if its value was seen, and is left out otherwise.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Sequence
 from dataclasses import dataclass, field

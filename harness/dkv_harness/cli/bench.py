@@ -1,7 +1,5 @@
 """The subcommands ``bench``, which measures dkv and other stores, and ``loadtests``."""
 
-from __future__ import annotations
-
 import json
 from importlib.util import find_spec
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The subcommands ``chaos``, which runs, replays or shrinks a test under faults, and ``doctor``."""
 
-from __future__ import annotations
-
 import math
 import os
 import re

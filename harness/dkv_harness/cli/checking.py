@@ -1,7 +1,5 @@
 """The work of ``dkv-harness check``: reads and judges a history file, and presents the result as text, JSON or HTML."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The subcommand ``compare``, which judges kept runs."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

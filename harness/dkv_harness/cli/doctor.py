@@ -10,8 +10,6 @@ The kinds that end a process are tried together, each on its own node, to save r
 majority as a result, which does not matter here. The last faults are not healed, because the cluster is thrown away.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import socket

@@ -3,8 +3,6 @@
 If the machine allows network namespaces, the command restarts itself inside one and has the kernel cut the links.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import tempfile

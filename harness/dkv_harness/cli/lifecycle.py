@@ -1,7 +1,5 @@
 """The verbs that start, stop and delete a whole cluster: ``up``, ``down`` and ``clean``."""
 
-from __future__ import annotations
-
 import os
 import random
 import shlex

@@ -1,7 +1,5 @@
 """The subcommand ``measure``, which plots throughput and latency against a parameter, such as the number of nodes."""
 
-from __future__ import annotations
-
 from importlib.util import find_spec
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Most of them print the cluster's status afterwards.
 """
 
-from __future__ import annotations
-
 import random
 import re
 import signal

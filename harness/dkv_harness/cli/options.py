@@ -1,7 +1,5 @@
 """The options that several subcommands have."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Any

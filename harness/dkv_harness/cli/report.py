@@ -1,7 +1,5 @@
 """The subcommand ``report``: writes a run's reports again, for instance with a newer version of this program."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

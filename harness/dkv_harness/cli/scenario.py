@@ -1,7 +1,5 @@
 """The options of the subcommand ``scenario``. ``dkv_harness.chaos.scenarios`` does the work."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

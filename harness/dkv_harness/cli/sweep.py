@@ -1,7 +1,5 @@
 """The options of the subcommand ``sweep``. ``dkv_harness.chaos.sweep`` does the work."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

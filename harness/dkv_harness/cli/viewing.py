@@ -1,7 +1,5 @@
 """The read-only subcommands that show a cluster: ``status``, ``top``, ``ui`` and ``logs``."""
 
-from __future__ import annotations
-
 import random
 import sys
 

@@ -5,8 +5,6 @@ that a user injected by hand, however short they were. The times come from the `
 performed the action.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterator

@@ -7,8 +7,6 @@ A wait also watches the processes. If a node that is waited for ends, the wait f
 lines.
 """
 
-from __future__ import annotations
-
 import random
 import signal
 import threading

@@ -9,8 +9,6 @@ Arming normally lasts until the process exits. But if the node cannot repair fil
 armed across restarts until it is replaced.
 """
 
-from __future__ import annotations
-
 import json
 import signal
 from collections.abc import Callable, Iterable, Iterator, Sequence

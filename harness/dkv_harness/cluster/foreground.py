@@ -1,7 +1,5 @@
 """Runs ``up`` in the foreground: reports changes until the user ends it, and then stops all nodes."""
 
-from __future__ import annotations
-
 import subprocess
 import time
 

@@ -8,8 +8,6 @@ By default, link and disk faults are injected through dkv's fault injection port
 may instead give its operator the kernel's network or FUSE disks, which work for any system.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import signal

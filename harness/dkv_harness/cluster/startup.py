@@ -3,8 +3,6 @@
 The steps are ``prepare``, ``launch`` and ``wait_serving``. ``give_up`` and ``end`` stop a cluster.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -3,8 +3,6 @@
 Without this wait, a ``status`` right after ``up`` could report the cluster as unhealthy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from dkv_harness.cluster.cluster import Cluster

@@ -9,8 +9,6 @@ Runs whose rounds were taken in turn need no peer. They are judged by their rati
 Closed loops are judged by their rate, open loops by their p99, and figures (single measurements) by their values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from random import Random

@@ -1,7 +1,5 @@
 """The charts of a ``History``, each with some results over the tests that have the last one's settings. Pure."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Implements ``dkv-harness compare``, whose options are defined in ``cli/compare.py``."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Sequence

@@ -6,8 +6,6 @@ If other programs or the load generator disturbed the slower of two load tests, 
 is then no regression, and leaves the comparison undecided. Failures and broken guarantees are judged all the same.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from random import Random

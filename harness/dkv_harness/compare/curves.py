@@ -3,8 +3,6 @@
 It uses the same rules as a comparison of two load tests. The values are read from the names of the runs' folders.
 """
 
-from __future__ import annotations
-
 import csv
 from collections.abc import Iterator, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Compares what each event, such as ``kill leader``, cost in two runs. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from itertools import product

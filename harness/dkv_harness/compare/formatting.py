@@ -1,7 +1,5 @@
 """Formats a comparison as a table. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Sequence
 

@@ -8,8 +8,6 @@ was no regression. So a slowdown stays a regression until it is repaired, or unt
 Once a test with the same load generator counts, those with another one no longer do.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum

@@ -4,8 +4,6 @@ A load test is judged over its whole time; see ``whole_runs``. Each request name
 since ten names are ten more chances of a false alarm.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from random import Random

@@ -1,7 +1,5 @@
 """The notes of a comparison: how it was made, and the reasons to distrust it. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from dkv.notation import counted

@@ -1,7 +1,5 @@
 """Finds the order of a history whose runs a shell has sorted by their names, with build 10 before build 9. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Renders the page of a history, with the parts of a load test's report. It needs the extra ``load``."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from html import escape
 

@@ -1,7 +1,5 @@
 """Joins several load tests with the same settings into one run, whose results are their medians. Pure."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import replace

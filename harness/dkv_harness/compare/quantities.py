@@ -1,7 +1,5 @@
 """Reads from a test of a history what the trend shows of it. What is unknown is None or "". Pure."""
 
-from __future__ import annotations
-
 from dkv_harness.bench.events.tables import tables_of
 from dkv_harness.compare.history import Entry
 from dkv_harness.compare.rows import ComparedRow, RowKind

@@ -1,7 +1,5 @@
 """``ComparedRow`` is one result in two runs, and a ``Comparison`` is all of them. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from enum import StrEnum

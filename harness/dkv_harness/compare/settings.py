@@ -1,7 +1,5 @@
 """Finds whether two runs have the same settings, without which they are shown but not judged. Pure."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

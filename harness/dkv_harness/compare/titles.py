@@ -1,7 +1,5 @@
 """Names a compared result and its change, as in ``p99 of all requests: 6.4 ms → 49 ms``. Pure."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Sequence
 

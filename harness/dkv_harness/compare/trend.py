@@ -1,7 +1,5 @@
 """Shows a ``History``: as a verdict, as a table with a row for each test, and as records for JSON. Pure."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple

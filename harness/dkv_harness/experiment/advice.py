@@ -5,8 +5,6 @@ because a default setting does not fit the system. If the run's observations poi
 message names it. The check still counts as failed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 

@@ -3,8 +3,6 @@
 An assumption is reported beside the verdict and does not change it.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Sequence
 

@@ -4,8 +4,6 @@
 starts, whenever it has checked more events, and a final one when its input ends.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from typing import Any

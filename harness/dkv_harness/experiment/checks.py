@@ -1,7 +1,5 @@
 """Pure functions that turn an ``Experiment``'s observations into checks, and the checks into the verdict."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections import Counter

@@ -1,7 +1,5 @@
 """Runs an experiment and shows its verdict. Shared by the commands ``chaos``, ``sweep`` and ``scenario``."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Coroutine, Sequence

@@ -8,8 +8,6 @@ if the spans of all its values share a moment, and that moment lies within the t
 times that the clients measured are used, because the system's revisions are not trusted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from math import inf

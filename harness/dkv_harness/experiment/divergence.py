@@ -5,8 +5,6 @@ message of a violation, and never changes the verdict. If the nodes do not answe
 without keys.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

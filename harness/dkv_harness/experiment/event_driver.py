@@ -4,8 +4,6 @@ Each event has a measurement *window*: the period whose requests count towards t
 window, called "quiet", measures the baseline before any event.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Sequence

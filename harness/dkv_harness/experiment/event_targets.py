@@ -4,8 +4,6 @@ The faults are injected as in ``chaos``, through network namespaces and FUSE fil
 controlled only by the process that started the system's nodes.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 

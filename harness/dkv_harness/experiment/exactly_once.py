@@ -1,7 +1,5 @@
 """The check that every acknowledged write appears exactly once in the final reads."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field

@@ -12,8 +12,6 @@ Chaos runs, sweeps, scenarios and the pytest fixtures each make one, and supply 
 applies is run, unless the caller names it in ``left_out``. Invariant: no process of the system outlives ``running``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The statistics that a verdict carries: counts and latencies of operations, faults and leaders."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any

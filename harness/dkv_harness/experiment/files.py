@@ -3,8 +3,6 @@
 ``chaos --replay``, ``--shrink`` and ``--seeds`` read it back with the ``load_`` functions.
 """
 
-from __future__ import annotations
-
 import platform
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace

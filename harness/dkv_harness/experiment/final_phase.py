@@ -13,8 +13,6 @@ Each step has a time limit, called its bound. A cluster that does not recover wi
 all its earlier replies were correct.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress

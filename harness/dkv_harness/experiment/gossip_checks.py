@@ -7,8 +7,6 @@ A running node that reports no role, or reports that it was removed, is ignored.
 may list it with any status. The check "progress" and the run's assumptions report such a node instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from dkv_harness.history.records import Check, NodeSample, Validity, declare_check

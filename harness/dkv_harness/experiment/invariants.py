@@ -16,8 +16,6 @@ Each group of a sharded cluster is checked separately. A node may close its repl
 new one, so in those groups its own commit index and log may start again. This module does no I/O.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 

@@ -5,8 +5,6 @@ unsuitable: many programs write none, and faults change the nodes' clocks. Only 
 a lot costs the testbed nothing extra.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 Chaos runs and the pytest fixtures use it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 

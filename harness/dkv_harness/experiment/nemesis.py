@@ -7,8 +7,6 @@ recorded as having had no effect, and the run continues.
 Invariant: each fault is undone by its own ``heal`` or, if the run was stopped, by ``World.heal_all``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Gives a plan's settings to dkv's nodes, in a configuration file."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Mapping
 from pathlib import Path

@@ -3,8 +3,6 @@
 The samples go to nodes.jsonl and to the ``Invariants``. Faults use the latest status to choose their target nodes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field

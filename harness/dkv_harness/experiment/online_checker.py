@@ -4,8 +4,6 @@ It runs in its own process, because checking takes CPU time that would delay the
 keys that were touched since its last report (``dkv_harness.checker``), so it keeps up however long the run.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass, field

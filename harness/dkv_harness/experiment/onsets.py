@@ -5,8 +5,6 @@ the faults, operations and log lines around the time of a failed check. That tim
 which everything still looked correct.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace

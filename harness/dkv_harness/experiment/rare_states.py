@@ -4,8 +4,6 @@ A run that never reaches such a state has not tested the code that handles it, s
 not reached.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 

@@ -5,8 +5,6 @@ counter that grows when the slot moves. ``ShardAudit`` uses ``Epochs`` during a 
 ``at_rest``. No I/O.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field

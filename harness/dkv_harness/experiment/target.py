@@ -3,8 +3,6 @@
 ``build`` creates one from the system's name.
 """
 
-from __future__ import annotations
-
 import difflib
 import shlex
 from collections.abc import Awaitable, Callable, Collection, Mapping

@@ -9,8 +9,6 @@ Correct nodes may differ in two cases, which are left out:
 - A new replica has an empty log. So each node is compared with its group's leader, whose log is never empty.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import permutations
 

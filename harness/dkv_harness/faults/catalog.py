@@ -4,8 +4,6 @@ A kind (such as ``kill-all``) belongs to a family (such as ``kill``), and ``--fa
 needs certain abilities, which are the means of injecting faults that a system has on this machine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 
 from dkv_harness.cluster.configuration.layout import ONE_GROUP, REPLICAS, Layout

@@ -5,8 +5,6 @@ minority in every group, even if replicas move between nodes. A node counts as d
 caught up. If the system does not verify its files on start, the node counts as damaged for the rest of the run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 

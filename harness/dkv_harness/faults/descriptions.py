@@ -1,7 +1,5 @@
 """Says in plain words what a fault does, with the values of its parameters, for a run's records. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple
 

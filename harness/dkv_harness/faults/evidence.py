@@ -9,8 +9,6 @@ before the fault is injected::
     fired = await was_delayed()
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress

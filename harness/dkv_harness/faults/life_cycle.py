@@ -6,8 +6,6 @@ what is done, and when.
 Invariant: a fault is recorded as effective ("fired") only if its ``Evidence`` has shown an effect.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ so on. A link is cut if any fault cuts it. Several shapes on one link are combin
 of them in turn.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from functools import reduce

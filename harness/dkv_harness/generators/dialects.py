@@ -5,8 +5,6 @@ for keep-alive connections. Invariant: any encoding that would cost the load gen
 before the load begins.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Mapping, Sequence

@@ -5,8 +5,6 @@ are unsuitable: ``systems.connections`` would need a task for each connection, a
 which requests succeeded.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Callable

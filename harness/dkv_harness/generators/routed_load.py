@@ -5,8 +5,6 @@ retries nothing else: any other status than 200 is a failure. All clients draw f
 gets its full share of requests and holds up the others, as in real use.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import time

@@ -1,7 +1,5 @@
 """The send times of an open loop: evenly spaced, whether or not earlier requests were answered. Pure."""
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass
 

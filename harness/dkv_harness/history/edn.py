@@ -11,8 +11,6 @@ key or a set becomes a frozenset of pairs, which is hashable.
 No library is used, because those on PyPI are unfinished or, like edn-format, two orders of magnitude slower.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -7,8 +7,6 @@ Invariant (Jepsen's rule): a process does one operation at a time, and does no m
 on under a new process number. All times are seconds since the run's start, by the harness's monotonic clock.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Any
 

@@ -4,8 +4,6 @@ The format is recognised by the content, never by the file's name. A run that is
 an incomplete last line, which is ignored. Any other unreadable line is an error that names the line.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import zlib

@@ -5,8 +5,6 @@ have begun right after the previous operation of the same client ended. That is 
 safe assumption, because a longer interval can never create a false violation.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass

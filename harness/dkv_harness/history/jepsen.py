@@ -6,8 +6,6 @@ reads EDN, and ``of_json`` reads JSON. Then ``events`` converts the rows. It lea
 could be read in two ways with different verdicts is refused with a reason.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence

@@ -4,8 +4,6 @@ A file may have any size. But an enormous token or line means that the file is d
 keep the readers busy for minutes. Each check looks no further ahead than its limit, so it refuses such a file at once.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Any

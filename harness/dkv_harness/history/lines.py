@@ -5,8 +5,6 @@ only once, so decoding on demand is faster than keeping all decoded events. Inva
 text is reported before the first event is returned.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from itertools import chain

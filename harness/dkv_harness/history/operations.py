@@ -8,8 +8,6 @@ Invariant: a history in which a process (a client) does two operations at once i
 would be a guess.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any, Final

@@ -6,8 +6,6 @@ Jepsen's etcd register (``Op``, ``Arg1``, ``Arg2``). Any other input becomes the
 which the user can check with a custom model.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

@@ -3,8 +3,6 @@
 Their times are by the same clock as the history's, so that everything can be drawn on one axis.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import StrEnum
 from typing import Any

@@ -4,8 +4,6 @@ A request is a conditional transaction. It has a list of comparisons, the comman
 commands to run otherwise. A plain read or write becomes a request without comparisons.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Reads histories in CSV: a header that names the columns, then a row for each event or operation."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json

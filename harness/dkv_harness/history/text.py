@@ -5,8 +5,6 @@ can be detected from the file's bytes, so they are accepted. A legacy code page 
 byte is a different letter in each. Such a file is refused, with advice.
 """
 
-from __future__ import annotations
-
 import codecs
 
 BOMS = (

@@ -6,8 +6,6 @@ the rows are already sorted by time, their order is kept, because the program th
 events with equal timestamps.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Mapping, Sequence

@@ -4,8 +4,6 @@ Each command runs in its own process. A click thus does exactly what the command
 a node blocks nothing else.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

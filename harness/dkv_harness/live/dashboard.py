@@ -4,8 +4,6 @@
 node, such as a full disk or lag.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 import msgspec

@@ -4,8 +4,6 @@ Percentiles are estimated from a histogram in which each bucket's upper bound is
 therefore off by at most a factor of two. It is usually much closer, because it is interpolated within its bucket.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence

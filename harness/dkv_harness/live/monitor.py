@@ -5,8 +5,6 @@ never waits long for a node: a node's last reply is reused for a short time, and
 That is why it does not use ``observe.survey_nodes``, which waits for the slowest node and caches nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncGenerator, Callable, Iterable

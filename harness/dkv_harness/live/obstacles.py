@@ -4,8 +4,6 @@ The web page of ``ui`` does not offer these commands. This is only a hint based 
 still makes its own checks.
 """
 
-from __future__ import annotations
-
 from dkv_harness.survey.survey import Member, Survey, quorum
 
 

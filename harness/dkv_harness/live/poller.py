@@ -3,8 +3,6 @@
 Its requests run in a thread, so that a node that hangs does not delay the polling of other nodes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from concurrent.futures import Executor

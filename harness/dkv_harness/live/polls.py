@@ -3,8 +3,6 @@
 This module does no I/O. All times are the times of polls, measured by the testbed's clock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """``top`` draws each ``Dashboard`` on the terminal, until q or Ctrl-C."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

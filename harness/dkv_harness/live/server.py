@@ -1,7 +1,5 @@
 """``ui`` serves the live page, streams each ``Dashboard`` to every browser, and runs the commands that are clicked."""
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import re
@@ -12,6 +10,7 @@ from importlib import resources
 
 import msgspec
 from aiohttp import web
+from aiohttp.typedefs import Handler
 
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.views.view import View
@@ -207,7 +206,7 @@ class Server:
         await self._runner.cleanup()
 
     @web.middleware
-    async def _admit(self, request: web.Request, handler: web.Handler) -> web.StreamResponse:  # type: ignore[name-defined]
+    async def _admit(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         if why := refusal(request.method, request.headers, self._token):
             return _answer(Result(False, (why,)), 403)
         response: web.StreamResponse = await handler(request)

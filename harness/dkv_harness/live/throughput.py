@@ -8,8 +8,6 @@ When a node's process exits, its counts since the last reading are lost. If it w
 that step is reported as unknown, not as zero.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

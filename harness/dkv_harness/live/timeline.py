@@ -5,8 +5,6 @@ briefly disagree about the leader and the voters at every change, so a disagreem
 nodes have different data at the same log index, that is shown at once, and stays shown.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

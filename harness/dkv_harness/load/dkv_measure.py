@@ -7,8 +7,6 @@ and ``--dkv-unset`` resets options to their defaults.
 environment variable, and the flags that a locustfile adds.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

@@ -1,7 +1,5 @@
 """Installs dkv's load test in Locust: it gives each process the ``Run`` of its role, as ``environment.dkv``."""
 
-from __future__ import annotations
-
 import logging
 import sys
 from argparse import Namespace

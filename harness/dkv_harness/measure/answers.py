@@ -5,8 +5,6 @@ configuration can fail although its latency was fine before the events. It can a
 during a short event.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Iterable, Iterator

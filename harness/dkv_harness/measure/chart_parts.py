@@ -1,7 +1,5 @@
 """The building blocks of the plots of ``dkv-harness measure``: the x axis, the data lines and the limit lines. Pure."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Builds the plots of ``dkv-harness measure`` that cover whole rounds, and the overview image. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Implements ``dkv-harness measure``, whose options are defined in ``cli/measure.py``."""
 
-from __future__ import annotations
-
 import math
 import os
 import time

@@ -1,7 +1,5 @@
 """Divides a machine's cores between the nodes and Locust. Pure."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

@@ -4,8 +4,6 @@ They show the longest stall, the p99 and the duration of the event's command. Th
 because it varies by seconds between identical rounds.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from dataclasses import replace

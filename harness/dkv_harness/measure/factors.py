@@ -1,7 +1,5 @@
 """The factors that ``measure`` can vary or fix, and the cluster and load that each value stands for."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """``Curve`` holds the results of all runs of ``dkv-harness measure``, and computes statistics from them. Pure."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence

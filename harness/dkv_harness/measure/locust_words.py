@@ -5,8 +5,6 @@ passed to every run unchanged. The options that ``measure`` sets come after them
 chooses its own rates and duration, and has no events. All runs use one load generator, so that their results compare.
 """
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Merges the warnings of a curve's runs that differ only in their numbers, into one line with ranges. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Writes a curve's files: the CSV file, the plots and the page."""
 
-from __future__ import annotations
-
 import csv
 import io
 from collections.abc import Mapping

@@ -3,8 +3,6 @@
 The cluster is new so that a run inherits nothing from the previous one, such as a backlog of requests or killed nodes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

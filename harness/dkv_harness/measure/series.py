@@ -1,7 +1,5 @@
 """``Series`` performs all runs of one ``dkv-harness measure`` command in order, and shows its progress."""
 
-from __future__ import annotations
-
 import math
 import sys
 import time

@@ -1,7 +1,5 @@
 """Formats the results of ``measure`` as text tables with notes, and as the records of the CSV file. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 

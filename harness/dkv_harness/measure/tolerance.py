@@ -4,8 +4,6 @@ The rounds are interleaved, so each gives one ratio, and these are judged by the
 stalls have the thresholds of ``compare``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial

@@ -1,7 +1,5 @@
 """A run in a few plain sentences: what the clients did, which faults took effect, and what that shows. Pure."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 

@@ -4,8 +4,6 @@ A checker's own evidence is often not enough. A minimal sub-history proves a vio
 caused it, and does not show which nodes were followers. Some checks give no sub-history at all.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from itertools import islice
 from math import inf

@@ -3,8 +3,6 @@
 A field's unit is taken from the end of its name, so a new field needs no entry in this module.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import datetime

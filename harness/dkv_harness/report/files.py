@@ -1,7 +1,5 @@
 """Reads a run's directory and writes the reports into it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from pathlib import Path

@@ -9,8 +9,6 @@ A Maelstrom node has a second log, with the *messages* that it sends and receive
 Invariants: the lines of one file keep their order, and an excerpt has a bounded size however much was logged.
 """
 
-from __future__ import annotations
-
 import bisect
 import itertools
 import json

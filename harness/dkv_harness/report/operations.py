@@ -1,7 +1,5 @@
 """Prepares a history's operations for display: pairs the events, gives each client a row, and formats labels."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any

@@ -9,8 +9,6 @@ lists grow by a few elements at a time, and a thousand reads of a thousand eleme
 Invariant: whatever comes out of a run (keys, values, errors, logs) reaches the document as JSON, never as markup.
 """
 
-from __future__ import annotations
-
 import html
 import json
 from collections.abc import Iterable, Mapping, Sequence

@@ -3,8 +3,6 @@
 An aborted run can be reported too: files may be absent, and the last line of a file may be incomplete.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any

@@ -3,8 +3,6 @@
 Latencies cover ``ok`` operations only: how long a client waits before it gives up says nothing about the system.
 """
 
-from __future__ import annotations
-
 import bisect
 import itertools
 import math

@@ -1,7 +1,5 @@
 """The summary of a run (verdict, facts and key figures), in the wording that page, text and JUnit reports share."""
 
-from __future__ import annotations
-
 import shlex
 from collections import Counter
 from collections.abc import Mapping, Sequence

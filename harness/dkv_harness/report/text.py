@@ -4,8 +4,6 @@ The text is meant for a terminal or a CI log, and is 120 columns wide where the 
 test case for each check: a violated check is a failure, and an undecided one is an error.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 import textwrap

@@ -1,7 +1,5 @@
 """The stylesheet that all pages of the testbed share, with their fonts, colours and dark mode."""
 
-from __future__ import annotations
-
 import re
 from functools import cache
 from importlib import resources

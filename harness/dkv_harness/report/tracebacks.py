@@ -1,7 +1,5 @@
 """Chooses the last lines of a log so that a long traceback does not crowd out what the node logged before it. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

@@ -4,8 +4,6 @@ The package ``diagnosis`` has the rules that lead from one to the other. This mo
 other programs distorted the test.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum

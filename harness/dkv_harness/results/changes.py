@@ -1,7 +1,5 @@
 """Decides whether a ratio with a confidence interval is a change, for ``compare``, ``bench`` and ``measure``. Pure."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import StrEnum
 

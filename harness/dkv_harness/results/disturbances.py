@@ -1,7 +1,5 @@
 """Finds whether other programs or the load generator disturbed a load test, so that its times prove nothing. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from dkv_harness.results import causes

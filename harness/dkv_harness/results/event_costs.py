@@ -3,8 +3,6 @@
 A request belongs to the window in which it was scheduled to start. ``late_failures`` makes the one exception.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left
 from collections.abc import Sequence

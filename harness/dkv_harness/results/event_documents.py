@@ -6,8 +6,6 @@ columns and the requirement's terms, unrounded. JSON has no infinity, so that is
 A field that an older version did not write gets its default.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Callable, Mapping

@@ -7,8 +7,6 @@ To add a column, add one ``_column`` field to ``EventResult``. The terminal, the
 ``measure`` and ``compare`` all go through COLUMNS. Times are those of ``shared_clock``.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence

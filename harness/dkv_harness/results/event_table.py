@@ -1,7 +1,5 @@
 """Formats the table of events and the notes below it, for the terminal and for pages. Pure."""
 
-from __future__ import annotations
-
 import textwrap
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -8,8 +8,6 @@ A request cannot be taken out of a row again. So a row is marked as incomplete i
 if a request arrives after the row was finished.
 """
 
-from __future__ import annotations
-
 import math
 from array import array
 from bisect import bisect_left, bisect_right

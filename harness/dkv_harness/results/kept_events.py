@@ -1,7 +1,5 @@
 """An ``EventRow`` is one line of a run's ``event-rows.jsonl``: an event's result, and where it belongs. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 

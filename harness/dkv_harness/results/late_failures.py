@@ -7,8 +7,6 @@ next event. The requests that were sent into it are the fault's, however late th
 Invariant: each failure is in exactly one row, and one that an event excuses is never in a row before the first event.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_right
 from collections import Counter, defaultdict

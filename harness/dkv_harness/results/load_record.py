@@ -4,8 +4,6 @@ A saved run stores it in the field ``load`` of ``result.json``. The module ``loa
 requested with the generated load.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 import msgspec

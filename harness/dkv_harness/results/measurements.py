@@ -8,8 +8,6 @@ Everything that is shown (medians, ranges, ratios, plots) is computed from these
 can be computed again.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 import msgspec

@@ -5,8 +5,6 @@ that it has waited so far. A wait is a lower bound for the latency, so it is inc
 or mean being computed. As a result, a timeout makes the statistics worse, and a fast refusal never makes them better.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 

@@ -4,8 +4,6 @@ It stores histograms instead of percentiles, so that the terminal output, the re
 all compute any percentile and get the same value. ``recording`` writes and reads it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from enum import StrEnum
 

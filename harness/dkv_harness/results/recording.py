@@ -4,8 +4,6 @@
 ``bench --into`` adds a part to an existing run.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -13,8 +13,6 @@ has ended and latency has since been normal for SETTLED_S. For example, suppose 
   lasted until 8.6 s.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left, bisect_right
 from collections import Counter, defaultdict

@@ -4,8 +4,6 @@ Requirements are judged on each repetition. Tables, kept runs and comparisons ha
 with the medians of its columns and the sum of its failures.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence

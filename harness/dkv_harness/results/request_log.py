@@ -1,7 +1,5 @@
 """The log of individual requests, from which all results of an event are computed. Pure."""
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence

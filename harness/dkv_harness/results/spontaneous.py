@@ -3,8 +3,6 @@
 Each gets a row in the table of events. It is a result of the test, and not one of its settings.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 

@@ -16,8 +16,6 @@ Idle time is no stall. If this route were *rare*, and next used at 9 s, its outa
 at 5.21 s.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Sequence

@@ -1,7 +1,5 @@
 """The table of each event's stall by request name. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from dkv_harness.results import fleet_rows, wording

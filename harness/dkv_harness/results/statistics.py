@@ -5,8 +5,6 @@ machine affects them alike. Two systems are therefore compared by the median of 
 rounds is always shown with the number of rounds.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -8,8 +8,6 @@ The values come from the totals that each test has recorded, and the stretches s
 from before 0.13 recorded no totals, so their values are computed from the stretches too.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left
 from collections import Counter

@@ -5,8 +5,6 @@ many requests, which is known only at the end of the window. So latencies and st
 those delays, and *net* without them.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -3,8 +3,6 @@
 A cell is one workload configuration, and a figure is a measurement that is a single number (see ``measurements``).
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ When the machine sleeps or a container is frozen, the nodes are suspended togeth
 towards their timeouts would give false alarms.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 import threading

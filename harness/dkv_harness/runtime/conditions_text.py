@@ -1,7 +1,5 @@
 """Formats a cluster's simulated conditions, such as a CPU limit, for ``status``, reports and saved runs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Finds the model of this machine's CPU, which a run records because shared runners differ in it."""
 
-from __future__ import annotations
-
 import subprocess
 
 from dkv_harness.runtime import linux

@@ -4,8 +4,6 @@ As in ``dkv.runtime.linux``, each function tests for what it needs rather than f
 imported where it is used, since most commands can do without it.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import resource

@@ -3,8 +3,6 @@
 A secret is recognised by its form, such as the password in a URL, or because its value was registered with ``hide``.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

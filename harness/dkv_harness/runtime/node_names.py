@@ -1,7 +1,5 @@
 """Sorts the names of nodes, and formats sets of nodes and links so that those of a large cluster stay short. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Sequence
 

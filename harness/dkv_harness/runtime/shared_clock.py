@@ -7,8 +7,6 @@ jump of the wall clock nor a suspend distorts a duration.
 clock. So a timestamp can be converted exactly between two of them, by adding the difference of their offsets.
 """
 
-from __future__ import annotations
-
 import time
 
 from dkv.runtime.linux import boot_time

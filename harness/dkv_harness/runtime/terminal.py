@@ -5,8 +5,6 @@ value in a history could use either to fake a verdict on the screen. So every un
 escape, such as ``\x1b`` or ``\u202e``.
 """
 
-from __future__ import annotations
-
 import codecs
 import io
 import json

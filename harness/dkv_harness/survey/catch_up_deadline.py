@@ -1,7 +1,5 @@
 """``CatchUpDeadline`` is the timeout of a command that waits for nodes to copy data."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from dkv.protocol.backlogs import ProgressDeadline

@@ -1,7 +1,5 @@
 """How the nodes see one another by gossip, from the bodies of their ``GET /nodes``."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Any

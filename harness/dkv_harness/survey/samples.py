@@ -1,7 +1,5 @@
 """Converts a node's status replies to a ``NodeSample``, the record that a chaos run saves and checks."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from dkv_harness.history.records import NodeSample, ReplicaSample

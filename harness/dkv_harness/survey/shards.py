@@ -3,8 +3,6 @@
 Keys are hashed into 256 *slots*. The shard table assigns each slot to a Raft group, and each group to some nodes.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from itertools import groupby

@@ -4,8 +4,6 @@ For dkv it is the reply to ``GET /status``. For another system, its adapter fill
 a default, because a starting node sends few of them, and a node of an older release lacks the newer ones.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -8,8 +8,6 @@ and load tests all assess a cluster by the same rules:
 - A node reports its own *troubles*, such as a full disk. Lag and clock skew are found here, by comparing nodes.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """Formats a cluster's status (``Survey``) as text and JSON, and describes the changes between two snapshots."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import asdict
 from typing import Any

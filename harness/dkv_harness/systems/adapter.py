@@ -5,8 +5,6 @@ retries and verdicts. Adapters keep no state about a cluster, because load gener
 other processes.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

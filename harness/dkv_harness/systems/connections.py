@@ -7,8 +7,6 @@ They do not reuse ``cluster.access.exchange``, because it blocks and adapters mu
 with the ``ReplyReader`` of dkv's client, which limits a reply's size. The parser in ``generators.link`` does not.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator
 from typing import Any, Self

@@ -7,8 +7,6 @@ Invariant: an error is treated as *definite* only if it guarantees that the oper
 After any other error, the outcome is unknown.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re

@@ -4,8 +4,6 @@ Such a program reads and writes JSON lines and has no sockets, so ``maelstrom_no
 Maelstrom's clients send only integers, and many programs rely on that, so keys and values are mapped to integers here.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import re

@@ -7,8 +7,6 @@ The testbed sets the shapes with ``CarriedLinks``, by writing files next to the 
 while the node is paused or dead, and survive its restarts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import random

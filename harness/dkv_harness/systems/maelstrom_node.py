@@ -8,8 +8,6 @@ Invariant: as in Maelstrom's network, a message may be lost, delayed or reordere
 twice. A sender never waits for a slow receiver. If the send buffer is full, the message is dropped.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -4,8 +4,6 @@ That is how NATS's own buckets work. Every write is flushed to disk before its a
 is not NATS's default. This adapter is the example for a store that must be set up before it serves.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import re

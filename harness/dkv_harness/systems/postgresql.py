@@ -3,8 +3,6 @@
 The setting ``isolation`` sets the level of its transactions, and thereby the guarantee that is checked.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -3,8 +3,6 @@
 It is the example of an adapter for a library: ``pysyncobj_node`` is a small server that runs PySyncObj as a process.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from importlib.metadata import version
 from typing import Any

@@ -7,8 +7,6 @@ Durability is whatever PySyncObj provides. Its journal is a memory map that is n
 survive ``kill -9`` of all processes, but may be lost in a power failure.
 """
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import json

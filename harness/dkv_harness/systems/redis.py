@@ -4,8 +4,6 @@ Every write is flushed to disk before its answer, so any lost write was lost by 
 for configuration files, sidecars, and clients that are redirected to another node.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Finds an adapter by its name: one of ours, an entry point, or ``package.module:Class``."""
 
-from __future__ import annotations
-
 import inspect
 import os
 import pkgutil

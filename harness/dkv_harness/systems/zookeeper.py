@@ -5,8 +5,6 @@ runs with faults the tick time is shorter. With the usual tick time, ZooKeeper w
 less than ten seconds.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import re

@@ -7,8 +7,6 @@ lets them be built in advance. The exception is a *multi* (ZooKeeper's transacti
 the parser to look for a failure in the reply's body.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple

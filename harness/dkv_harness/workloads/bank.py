@@ -5,8 +5,6 @@ different Raft groups. An account whose key does not exist counts as having the 
 setup step, which could fail.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping, Sequence
 from typing import Any

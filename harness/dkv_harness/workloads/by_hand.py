@@ -3,8 +3,6 @@
 These are for systems other than dkv; ``recorded_client`` has the clients for dkv.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable, Coroutine

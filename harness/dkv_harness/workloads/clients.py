@@ -5,8 +5,6 @@ is late starts its next operation at once and skips nothing. ``Punctuality`` cou
 had not begun when the time ran out.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field

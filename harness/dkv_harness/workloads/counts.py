@@ -8,8 +8,6 @@ makes three changes. It moves the single job key from one end of the prefix ``JO
 any one of them sees a consistent state. ``dkv_harness.checker.counts`` checks the answers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable

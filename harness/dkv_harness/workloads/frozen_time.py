@@ -1,7 +1,5 @@
 """Keeps the pytest fixture and its clients from hanging in a test that has frozen Python's clocks."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

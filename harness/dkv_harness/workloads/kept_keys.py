@@ -3,8 +3,6 @@
 After the faults, ``dkv_harness.checker.versions`` compares that history with their writes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

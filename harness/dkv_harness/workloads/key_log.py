@@ -1,7 +1,5 @@
 """``KeyLog`` keeps the last requests for each key of a client that is not in the run's history. No I/O."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Bursts of writes that a fault sends to one node, to make its log grow quickly. They are not part of the plan."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

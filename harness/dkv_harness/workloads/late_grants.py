@@ -9,8 +9,6 @@ A second group of clients holds locks that outlast the pause. They keep requesti
 those requests, while the follower that received the requests becomes the leader.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import cast

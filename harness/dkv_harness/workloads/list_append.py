@@ -4,8 +4,6 @@ Each key of the test plan stands for four lists. Every appended element is uniqu
 of the writes to it. From that, the checker can verify any isolation level, and name the anomaly if there is one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Iterable, Iterator, Sequence

@@ -4,8 +4,6 @@ One client writes batches of keys, and several mirrors follow them. ``dkv_harnes
 snapshots.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Recorded reads at single nodes, which expose a deposed leader or a follower that answers with stale data."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress

@@ -4,8 +4,6 @@ Append, add and increment are implemented as loops of a read and a cas (compare-
 loop as one operation, without its reads. Only an ``IncrClient`` increments by one request.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ There are two kinds of senders. Some own a connection and write pipelines of set
 their keys. The others are tasks that share one client of the system. ``dkv_harness.checker.pipelines`` checks both.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Sequence

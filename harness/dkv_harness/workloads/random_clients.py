@@ -3,12 +3,10 @@
 They are a closed loop without a plan. The clients of a chaos run, which follow a plan, are in ``clients``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
@@ -35,7 +33,7 @@ class RandomClients:
     """The relative frequency of each kind of operation."""
     pause_s: float
     """The pause between two operations of a client."""
-    _numbers: itertools.count[int] = field(default_factory=itertools.count)
+    _numbers: Iterator[int] = field(default_factory=itertools.count)
 
     @asynccontextmanager
     async def running(self, timeouts_s: Sequence[float]) -> AsyncIterator[None]:

@@ -9,8 +9,6 @@ and faults at followers would go untested.
 Invariant: a process number, which identifies a client in the history, is never used again after an unknown outcome.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Sequence
 from pathlib import Path

@@ -7,11 +7,9 @@ Invariant: an invoke is recorded before anything is sent, and an end after the r
 operation at a time, and none after an ``info`` (an unknown outcome).
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -30,7 +28,7 @@ class Recorder:
     listeners: Sequence[Record]
     counts: Counter[EventType] = field(default_factory=Counter)
     latencies_s: dict[str, list[float]] = field(default_factory=dict)
-    processes: itertools.count[int] = field(default_factory=itertools.count)
+    processes: Iterator[int] = field(default_factory=itertools.count)
 
     def actor(self) -> Actor:
         """Make an ``Actor`` with an unused process number."""

@@ -3,8 +3,6 @@
 A revision is the number that the system gives a write, and returns to the client as a token.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

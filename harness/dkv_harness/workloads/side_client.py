@@ -4,8 +4,6 @@ Each side client keeps its own records, separate from the run's history, and has
 lists all of them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack

@@ -4,8 +4,6 @@ The planned clients read in transactions too. But a deposed leader shows its old
 asking it, and those clients move on to the new leader.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from dkv_harness.interfaces import Client, Version

@@ -7,8 +7,6 @@ The expected values in a transaction's comparisons are not seeded. They are the 
 seen, so that both branches of a transaction are taken often.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping
 from typing import Any

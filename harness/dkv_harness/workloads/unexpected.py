@@ -5,8 +5,6 @@ other error, such as ``COMPACTED``, may have a cause that the client cannot see.
 summary shows the count.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """``Watchers`` are the watch clients of ``chaos --workload watch``, which must receive every change of the run."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Sequence

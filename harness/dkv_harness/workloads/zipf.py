@@ -1,7 +1,5 @@
 """Draws ranks of popularity by Zipf's law: a few keys get most requests and the rest very few, as in real caches."""
 
-from __future__ import annotations
-
 import math
 import random
 from bisect import bisect_left

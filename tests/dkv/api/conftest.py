@@ -1,7 +1,5 @@
 """A node's edge on a real socket, over fakes that answer as they are told."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

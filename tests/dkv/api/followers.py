@@ -1,7 +1,5 @@
 """Edges that follow a leader, and the stores and clocks that tests of forwarding give them."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Requests that wait at an edge for the lock ``jobs``."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Requests written by hand: the bytes of an HTTP request, and a command of a batch."""
 
-from __future__ import annotations
-
 GENEROUS_S = 60.0
 
 

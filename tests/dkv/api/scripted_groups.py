@@ -1,7 +1,5 @@
 """A store with two Raft groups, whose logs and read rounds advance only when a test says so."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from dkv.kv.commands import Batch, Command, Op, Row, encode_batch

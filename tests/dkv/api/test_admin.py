@@ -1,7 +1,5 @@
 """The operations API."""
 
-from __future__ import annotations
-
 import shlex
 from typing import Any
 

@@ -1,7 +1,5 @@
 """HTTP's own conditions: a key's revision is its entity tag, and no condition on a write is ever ignored."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

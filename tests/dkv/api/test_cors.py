@@ -1,7 +1,5 @@
 """Web pages in a browser: who is let in, what they may send and read, and that nobody else sees a header of it."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

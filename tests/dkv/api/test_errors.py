@@ -1,7 +1,5 @@
 """Each error of the tree as HTTP: status, body, headers; and what a bug looks like."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The fault port, over HTTP as the testbed speaks to it."""
 
-from __future__ import annotations
-
 import json
 import random
 import socket

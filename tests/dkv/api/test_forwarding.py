@@ -1,7 +1,5 @@
 """Requests that a follower passes on: once, one hop, within the deadline, with an honest outcome."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """A client that closes its sending side gets the replies to its whole requests, and then the connection ends."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Which heads are hot, and that whatever is not plainly so is left to the full parser."""
 
-from __future__ import annotations
-
 import pytest
 
 from dkv.api.lane.heads import KEPT_HEADS_MAX, Heads

@@ -1,7 +1,5 @@
 """Keys and values over HTTP: what goes in, what comes out, with which status."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Two framings, one contract: whatever is said to the lane and to aiohttp alone, the answers are the same bytes."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import re

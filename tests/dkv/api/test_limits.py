@@ -1,7 +1,5 @@
 """Too much, too slow, too late: who is refused, and that nobody keeps a place for ever."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import resource

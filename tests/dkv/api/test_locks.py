@@ -1,7 +1,5 @@
 """``/v1/locks``: who gets a lock, who waits for it, what the others are told."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``/openapi.json`` is OpenAPI 3.1 and tells the truth about the routes; ``/docs`` works in a browser."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The pure half of the edge: whatever comes in becomes a valid command or a refusal, never a surprise."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """A node's own requests, when the way to another node is cut, and from which address they leave."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Requests that are sent ahead of their replies: served together, with the effect of one after the other."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

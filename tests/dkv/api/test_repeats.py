@@ -1,7 +1,5 @@
 """Whether a request is forwarded, and whether it is sent again, as tables."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

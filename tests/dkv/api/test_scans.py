@@ -1,7 +1,5 @@
 """Scans over HTTP: pages, their tokens, what is refused and how."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Clients that speak badly, slowly, or not at all: a reply where one is possible, and never a leak."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator

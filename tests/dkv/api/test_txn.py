@@ -1,7 +1,5 @@
 """``POST /v1/txn``: what goes in, what comes out, with which status."""
 
-from __future__ import annotations
-
 import pytest
 
 from dkv.kv.batches import BATCH_COMMANDS_MAX

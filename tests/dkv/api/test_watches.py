@@ -1,7 +1,5 @@
 """``GET /v1/watch`` on a real socket over a real store: what a watcher is told, and what it is refused."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

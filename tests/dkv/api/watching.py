@@ -1,7 +1,5 @@
 """An edge that serves watches, and a connection that listens to one."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

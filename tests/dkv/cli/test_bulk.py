@@ -1,7 +1,5 @@
 """Scan, export and import on the command line: whole lines, and one line from which to go on."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import select

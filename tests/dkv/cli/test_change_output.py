@@ -1,7 +1,5 @@
 """How ``dkv history show`` prints changes, and how times are read and written."""
 
-from __future__ import annotations
-
 import time
 from datetime import UTC, datetime, timedelta
 

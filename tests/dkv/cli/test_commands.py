@@ -1,7 +1,5 @@
 """The command line, from arguments to exit code."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

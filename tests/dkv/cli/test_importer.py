@@ -1,7 +1,5 @@
 """An import with several batches in flight ends as one that sends them one by one."""
 
-from __future__ import annotations
-
 import io
 import json
 import random

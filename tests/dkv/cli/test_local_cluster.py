@@ -1,7 +1,5 @@
 """``dkv`` finds the testbed's cluster in the run directory. The testbed's own code writes that directory here."""
 
-from __future__ import annotations
-
 import os
 from contextlib import closing
 from dataclasses import replace

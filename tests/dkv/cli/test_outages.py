@@ -1,7 +1,5 @@
 """A script can tell "not there" from "the cluster could not say" by the exit code."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Undoing changes gives a state that existed, however their times are ordered, or names what is unknown."""
 
-from __future__ import annotations
-
 import random
 from collections import defaultdict
 from datetime import UTC, datetime, timedelta

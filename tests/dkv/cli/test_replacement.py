@@ -1,7 +1,5 @@
 """``dkv import --replace``: the difference as a table, and what is refused before anything is written."""
 
-from __future__ import annotations
-
 import gzip
 import io
 import json

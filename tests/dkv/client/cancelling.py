@@ -1,7 +1,5 @@
 """Cancels a client's call, and waits for the cleanups that an interrupted call leaves behind."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from typing import Any

@@ -1,7 +1,5 @@
 """A scripted node, and both clients behind one face."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

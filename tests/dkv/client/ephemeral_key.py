@@ -1,7 +1,5 @@
 """A model of the one key that an ephemeral key's calls act on."""
 
-from __future__ import annotations
-
 import json
 
 from dkv.client import CasMismatch, DkvError, NoLeader, UnknownOutcome

@@ -1,7 +1,5 @@
 """Runs a program in a new interpreter."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

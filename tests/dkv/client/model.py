@@ -1,7 +1,5 @@
 """A client's kernel against a model of a cluster, in virtual time. ``Run`` does what both clients' shells do."""
 
-from __future__ import annotations
-
 import heapq
 import json
 import math

@@ -1,7 +1,5 @@
 """Makes a client's operations, and plays outcomes to them."""
 
-from __future__ import annotations
-
 import json
 import random
 from typing import Any

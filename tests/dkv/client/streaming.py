@@ -1,7 +1,5 @@
 """Nodes whose requests a test answers one by one, and both clients behind one blocking interface."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import json

@@ -1,7 +1,5 @@
 """More calls than the cluster can take wait their turn, and a limit of the client is named as that."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """What a client owes the cluster when it leaves is done, whenever its task is cancelled or its thread interrupted."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Both clients through the same scenarios, against scripted nodes on real sockets."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import timedelta
 from decimal import Decimal

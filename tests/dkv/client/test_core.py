@@ -1,7 +1,5 @@
 """Decisions about retries, as tables and by property against a small model of a cluster."""
 
-from __future__ import annotations
-
 import json
 import random
 from dataclasses import dataclass, field

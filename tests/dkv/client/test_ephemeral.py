@@ -1,7 +1,5 @@
 """An ephemeral key is kept alive, and never touches what another program has written."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import threading

@@ -1,7 +1,5 @@
 """When a watch with an open stream tries another node, without sockets."""
 
-from __future__ import annotations
-
 import json
 import math
 import random

@@ -1,7 +1,5 @@
 """What slow nodes and changes of leader cost a client, and that its second requests are safe."""
 
-from __future__ import annotations
-
 import math
 import random
 from collections import Counter

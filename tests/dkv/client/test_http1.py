@@ -1,7 +1,5 @@
 """Replies as nodes, proxies and strangers send them, however they are cut up."""
 
-from __future__ import annotations
-
 import pytest
 
 from dkv.client.transport.http1 import HEAD_BYTES_MAX, ReplyReader, Target

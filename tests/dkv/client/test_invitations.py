@@ -1,7 +1,5 @@
 """A client sends its linearizable gets to a leader that invites them, and only while that is quicker."""
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import partial
 

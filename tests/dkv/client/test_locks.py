@@ -1,7 +1,5 @@
 """Locks as their holder sees them: when it has one, until when, and what it asks the nodes for."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

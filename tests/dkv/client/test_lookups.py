@@ -1,7 +1,5 @@
 """A name server that is slow or down, and an event loop whose threads are all busy."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

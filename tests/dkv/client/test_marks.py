@@ -1,7 +1,5 @@
 """Which mark each attempt of a write carries, and how a call ends when the cluster refuses it."""
 
-from __future__ import annotations
-
 import json
 import random
 from typing import Any

@@ -1,7 +1,5 @@
 """Which node is asked."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

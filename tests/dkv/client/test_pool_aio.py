@@ -1,7 +1,5 @@
 """A reply reaches the request that it belongs to, and no place of the pool is ever lost."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import asynccontextmanager, closing

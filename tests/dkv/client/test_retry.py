@@ -1,7 +1,5 @@
 """By default only a call's timeout ends its attempts. Which calls end sooner, and how fast any of them retries."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

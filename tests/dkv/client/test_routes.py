@@ -1,7 +1,5 @@
 """Where a client's requests go in a sharded cluster, against a model of one."""
 
-from __future__ import annotations
-
 import json
 import random
 from typing import Any

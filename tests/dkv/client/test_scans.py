@@ -1,7 +1,5 @@
 """Scans of both clients: what they ask for, page after page, and what becomes of trouble between two pages."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit

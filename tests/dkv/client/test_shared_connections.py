@@ -1,7 +1,5 @@
 """Calls share connections to a node that announces pipelining, and each still has an end of its own."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import socket

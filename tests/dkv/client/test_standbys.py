@@ -1,7 +1,5 @@
 """Both clients keep a suspect stream until another node has accepted the watch."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from concurrent.futures import Future

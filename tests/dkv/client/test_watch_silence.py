@@ -1,7 +1,5 @@
 """A watch's ``trouble`` when its program reads only now and then."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import socket

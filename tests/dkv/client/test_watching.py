@@ -1,7 +1,5 @@
 """A watch's core: what a stream says, byte by byte; where it goes when something breaks, and when it gives up."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

@@ -9,8 +9,6 @@ ends when the peers have committed n3's address but n3 has received nothing. A h
 Not modelled: two processes of n3 at once, lost gossip, and uncommitted entries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import cache
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """What the autopilot decides: each rule as a row, and the laws for whatever the world does."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 import msgspec

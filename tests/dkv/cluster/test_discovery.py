@@ -1,7 +1,5 @@
 """Tags: what a node writes others read, and what is no node's is nobody's."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The node's voice in gossip: what it says, and what it does when somebody else has its name."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Coroutine

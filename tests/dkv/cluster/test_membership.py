@@ -1,7 +1,5 @@
 """Coming and going: what the leader grants, refuses and replaces, and what every node follows."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

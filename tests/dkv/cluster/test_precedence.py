@@ -1,7 +1,5 @@
 """Which of two clusters gives way: each case of the rule, and that it is never both, nor the one that several keep."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Data that make room: all of them are in the folder in the end, whenever the process was killed on the way."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

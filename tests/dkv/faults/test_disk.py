@@ -1,7 +1,5 @@
 """The faulty disk beneath ordinary files: a table of faults, and what a power loss leaves of names and bytes."""
 
-from __future__ import annotations
-
 import errno
 from contextlib import nullcontext
 from pathlib import Path

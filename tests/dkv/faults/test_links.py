@@ -1,7 +1,5 @@
 """The rules of one node's links, and what obeys them, under a virtual clock."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

@@ -5,8 +5,6 @@ compounds, and what decompresses to far more than it is. Some of it is understoo
 nothing is sent to those, since their addresses are anybody's, and no name server is asked for their names.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import random

@@ -1,7 +1,5 @@
 """Members for tests of the whole agent: ours in this process or in one of their own, and HashiCorp's `serf`."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

@@ -1,7 +1,5 @@
 """Runs the agent's tests on the event loop of a node."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

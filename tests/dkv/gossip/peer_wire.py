@@ -1,7 +1,5 @@
 """The other end of the wire: it compresses as Serf's agents do, which dkv only reads, and decodes whole streams."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

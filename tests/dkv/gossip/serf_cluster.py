@@ -1,7 +1,5 @@
 """Several whole members under one virtual clock: packets and exchanges are handed over as they are, after a moment."""
 
-from __future__ import annotations
-
 import heapq
 import random
 from collections.abc import Callable

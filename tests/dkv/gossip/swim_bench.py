@@ -1,7 +1,5 @@
 """One machine "a" on a bench: real bytes in and out, time by hand; and what others could say to it."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from typing import TypeVar

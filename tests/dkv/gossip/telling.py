@@ -1,7 +1,5 @@
 """Our messages, retold as the golden vectors tell them: Go's field names, addresses as text, bytes as hex."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

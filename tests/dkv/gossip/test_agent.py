@@ -1,7 +1,5 @@
 """The agent among its own kind: sockets, files, restarts, faults. No other program is needed."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

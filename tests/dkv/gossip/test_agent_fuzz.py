@@ -1,7 +1,5 @@
 """Hostile bytes at every door of a running agent: a seeded sample of them. All: ``agent_fuzz`` as a program."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import psutil

@@ -1,7 +1,5 @@
 """Agents of ours and HashiCorp's `serf` in one cluster, over real sockets, by default with the local profile."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The agent's rooms by themselves: whom to call, what to remember, what to tell, where a place is."""
 
-from __future__ import annotations
-
 import errno
 import logging
 import random

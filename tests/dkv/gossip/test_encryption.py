@@ -1,7 +1,5 @@
 """Encryption: only keys of the ring open, under the right label; the ring turns as operators turn it."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

@@ -1,7 +1,5 @@
 """Whatever arrives, a decoder gives values or refuses; and what it gives can be written and read again."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any

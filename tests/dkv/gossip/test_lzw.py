@@ -1,7 +1,5 @@
 """LZW: there and back, streams of other encoders, and streams of nobody."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """memberlist's and Serf's messages: all values there and back, and what no member can have said refused."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

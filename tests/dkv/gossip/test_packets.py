@@ -1,7 +1,5 @@
 """Datagrams: what wraps what, what one broken part costs, and what a hostile one may cost."""
 
-from __future__ import annotations
-
 import struct
 import tracemalloc
 from zlib import crc32

@@ -3,8 +3,6 @@
 The member here is a socket and a few lines around the codec; it takes part for some seconds, and leaves.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

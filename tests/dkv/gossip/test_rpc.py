@@ -1,7 +1,5 @@
 """The agent's RPC: what the real `serf` command asked is understood, what the real agent answered is written alike."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

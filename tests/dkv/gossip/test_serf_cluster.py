@@ -1,7 +1,5 @@
 """Whole members together, under virtual time: who is there, what is told, asked and answered, and who may stay."""
 
-from __future__ import annotations
-
 import pytest
 
 from dkv.gossip.memberlist.profiles import LOCAL

@@ -1,7 +1,5 @@
 """Go's regular expressions: as Python's where both agree, and never slow."""
 
-from __future__ import annotations
-
 import random
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """What members ask each other: names and keys; how the answers are counted; how we go; the snapshot file."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

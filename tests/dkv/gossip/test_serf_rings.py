@@ -1,7 +1,5 @@
 """What was seen before: user events and queries by their Lamport times, and queries of ours that collect answers."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

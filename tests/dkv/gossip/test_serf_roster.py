@@ -1,7 +1,5 @@
 """Who is there: the accept and ignore rules of intents as a table, and the law that their order does not matter."""
 
-from __future__ import annotations
-
 from itertools import permutations
 
 import pytest

@@ -1,7 +1,5 @@
 """One connection of the `serf` command: its own bytes in, the agent's own bytes out, and the rest by what they mean."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

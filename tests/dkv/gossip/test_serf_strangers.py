@@ -1,7 +1,5 @@
 """One member, and what strangers send it: news, nonsense, impossible times, states of push/pulls."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from hypothesis import given, settings

@@ -1,7 +1,5 @@
 """TCP: one message however it is cut, refused as early as it can be, never more in memory than its limit."""
 
-from __future__ import annotations
-
 import struct
 import tracemalloc
 

@@ -1,7 +1,5 @@
 """What becomes of members, and of ourselves, by what is said of them."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The queue of broadcasts, and the alarms: tables, and a comparison with dumb twins."""
 
-from __future__ import annotations
-
 import math
 import random
 

@@ -1,7 +1,5 @@
 """memberlist's arithmetic: retransmissions, intervals, suspicions, health. Numbers from the specification."""
 
-from __future__ import annotations
-
 import pytest
 
 from dkv.gossip.memberlist.awareness import Awareness

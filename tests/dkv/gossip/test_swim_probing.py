@@ -1,7 +1,5 @@
 """Failure detection: pings, those of others, suspicions, and the dead."""
 
-from __future__ import annotations
-
 import pytest
 
 from dkv.gossip.memberlist.events import (

@@ -1,7 +1,5 @@
 """memberlist's accept and ignore rules, as tables; and the law that makes members agree."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

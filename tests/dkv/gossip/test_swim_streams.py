@@ -1,7 +1,5 @@
 """Exchanges over TCP, and what packets look like."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

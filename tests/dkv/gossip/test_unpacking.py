@@ -1,7 +1,5 @@
 """msgpack from strangers: the same value in all its forms, the zero value for nothing, a reason for the rest."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -4,8 +4,6 @@ Where the bytes are not determined: the Python member's packets (its fields stan
 messages that agents passed on for it as they came.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """The golden vectors: packets captured from real agents, with what they say (``golden/vectors.json``)."""
 
-from __future__ import annotations
-
 import json
 from functools import cache
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Commands that change keys, and the rule for which watchers a change concerns."""
 
-from __future__ import annotations
-
 from dkv.kv.commands import Batch, Command, Op, Result, encode_batch
 from dkv.kv.history import CLEARED, Change
 from dkv.kv.state_machine import KeyValue

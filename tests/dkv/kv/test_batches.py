@@ -1,7 +1,5 @@
 """Packing keeps order, limits and requests, and gives two writers of a key two entries."""
 
-from __future__ import annotations
-
 from itertools import accumulate, pairwise
 
 import pytest

@@ -1,7 +1,5 @@
 """The codec takes back what it gave and refuses everything else; validation names the limit."""
 
-from __future__ import annotations
-
 import random
 
 import msgspec

@@ -1,7 +1,5 @@
 """The last of many removed rows are freed a few at a time, and the state does not depend on when."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from weakref import WeakSet
 

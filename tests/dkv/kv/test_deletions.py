@@ -1,7 +1,5 @@
 """A deleted prefix is gone at once for everybody, and cleared away by all nodes in the same steps."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """The calendar gives back what is due, in an order that only the set and the clock decide."""
 
-from __future__ import annotations
-
 import random
 
 from dkv.kv.expiries import SLOT_MS, STALE_SLOTS_MAX, Expiries

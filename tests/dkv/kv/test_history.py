@@ -1,7 +1,5 @@
 """Replaying the changes behind any place onto the state as of there gives the state: the law that watchers live by."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """The order of keys agrees with a sorted list, whatever came and went, and in whichever portions."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Locks in the state machine: who has one at which entry, told by tables, and by random scripts against a dumb twin."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What a leader writes as the time, told as stories: each step is a turn or an entry, at a second of its own clock."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

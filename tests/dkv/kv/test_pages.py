@@ -1,7 +1,5 @@
 """Pages agree with a sorted dict of what is there, now or when a hold began, whatever is written between them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

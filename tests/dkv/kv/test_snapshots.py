@@ -3,8 +3,6 @@
 Random scripts against the dumb twin, with every limit so small that all of them are met.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from dataclasses import dataclass, field

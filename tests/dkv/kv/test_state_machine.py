@@ -1,7 +1,5 @@
 """Every rule of every command, one table each: what came before, the command, its result and what it leaves."""
 
-from __future__ import annotations
-
 import pytest
 
 from dkv.errors import FatalError

@@ -1,7 +1,5 @@
 """What the state machine records for a command with a note, and that nobody else sees it."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from itertools import product

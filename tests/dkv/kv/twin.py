@@ -1,7 +1,5 @@
 """The state machine as one would write it without a thought for speed: what ``KeyValue`` must agree with."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from dkv.kv import features

@@ -1,7 +1,5 @@
 """A stand-in for systemd, which receives a node's notifications."""
 
-from __future__ import annotations
-
 import socket
 import tempfile
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Whom a founder believes that it is a member already, and for how long it waits to hear it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What a node says is wrong with it, on ``/status`` and on ``/readyz`` alike."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

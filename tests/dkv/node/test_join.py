@@ -1,7 +1,5 @@
 """Whom a node asks to be let in, what it takes for an answer, and who it is afterwards."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """When the heap is moved into large pages, which parts of the memory are asked for, and that Linux does it."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

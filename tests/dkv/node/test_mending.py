@@ -1,7 +1,5 @@
 """What a damaged node that cannot mend itself advises, by what the other members answer."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """Ports are kept, and nothing depends on it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

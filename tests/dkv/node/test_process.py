@@ -1,7 +1,5 @@
 """What a node asks of the operating system before it starts."""
 
-from __future__ import annotations
-
 import resource
 
 import pytest

@@ -1,7 +1,5 @@
 """What a node tells systemd, held against ``sd_notify(3)``, and which variables it warns of."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -1,7 +1,5 @@
 """The placement, in a cluster that does at once whatever the table says."""
 
-from __future__ import annotations
-
 import random
 import zlib
 from collections import Counter

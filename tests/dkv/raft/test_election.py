@@ -1,7 +1,5 @@
 """Standing for election and voting, message by message, beside a library that does as it is told."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """The turn: its order, what shares it, and what happens when the disk does not play along."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

@@ -1,7 +1,5 @@
 """The turn's timer under a clock that lies: it rings when the *node's* time has come."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from typing import Any

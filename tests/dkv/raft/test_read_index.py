@@ -1,7 +1,5 @@
 """Readers from the first word to the applied index, as leader, as follower, and in between."""
 
-from __future__ import annotations
-
 import pytest
 
 from dkv.errors import NoLeader, Outcome

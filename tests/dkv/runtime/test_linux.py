@@ -1,7 +1,5 @@
 """What other systems get in place of Linux's calls."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

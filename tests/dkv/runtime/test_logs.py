@@ -1,7 +1,5 @@
 """One JSON object a line, and a loop that never waits for whoever reads them."""
 
-from __future__ import annotations
-
 import json
 import logging
 import os

@@ -1,7 +1,5 @@
 """Names, labels and buckets as users know them, and what a scrape costs."""
 
-from __future__ import annotations
-
 import pytest
 
 from dkv.gossip.agent.views import GossipFigures

@@ -1,7 +1,5 @@
 """``~`` in the paths of settings, and certificates and tokens as Windows saves them."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A node that may have missed a revocation serves no keys until it has caught up."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace as Double
 

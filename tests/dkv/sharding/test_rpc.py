@@ -1,7 +1,5 @@
 """Requests between two nodes, over a link that repeats each frame or loses it."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Groups in a node's metrics and troubles."""
 
-from __future__ import annotations
-
 import pytest
 
 from dkv.node.health import Condition, troubles

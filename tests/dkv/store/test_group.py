@@ -1,7 +1,5 @@
 """What happens to a request between the HTTP edge and the log."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What a leader does about kept keys: outdated notes, the quota for versions, and the time in an idle log."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace as Double
 

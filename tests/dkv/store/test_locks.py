@@ -1,7 +1,5 @@
 """Who waits at the leader for a lock: woken by their own grant, sent on when it leads no more."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

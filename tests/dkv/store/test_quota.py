@@ -1,7 +1,5 @@
 """What a full store refuses, and what it must not."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

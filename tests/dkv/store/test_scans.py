@@ -1,7 +1,5 @@
 """Scans through the store: how new a page is, and how long a state is held."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

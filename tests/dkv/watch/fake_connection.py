@@ -1,7 +1,5 @@
 """A watcher's connection without a socket."""
 
-from __future__ import annotations
-
 from dkv.client.watches.watching import StreamReader, WatchEvent
 from dkv.kv.history import Place
 from dkv.store.cursors import Cursor, Position, encode_cursor

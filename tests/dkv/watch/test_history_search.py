@@ -1,7 +1,5 @@
 """Who still knows what this node has forgotten: asked once for all who want to know, and only of those who answer."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

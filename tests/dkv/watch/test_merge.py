@@ -1,7 +1,5 @@
 """Watchers of several groups hear each key's changes once and in order, however moves and deletions interleave."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 from itertools import groupby, pairwise, product

@@ -1,7 +1,5 @@
 """When watchers get their pings."""
 
-from __future__ import annotations
-
 import pytest
 
 from dkv.watch import pings as pings_module

@@ -1,7 +1,5 @@
 """From which replica a node copies a group's history."""
 
-from __future__ import annotations
-
 from dkv.raft.contracts import NodeId
 from dkv.watch.pull_source import AVOIDED_S, ELECTION_S, PullSource
 

@@ -1,7 +1,5 @@
 """Whoever watches gets each change of its prefix once, in order, whatever happens: to it, to others, to the node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

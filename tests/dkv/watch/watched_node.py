@@ -1,7 +1,5 @@
 """A node's watchers and its history, with writes that a test makes."""
 
-from __future__ import annotations
-
 import random
 
 from dkv.api.events import EventStream

@@ -1,7 +1,5 @@
 """Contenders that start no process, and record what a benchmark does to them."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from pathlib import Path

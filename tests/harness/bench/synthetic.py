@@ -3,8 +3,6 @@
 No figure here was ever measured. The same seed gives the same bytes.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Iterable, Sequence

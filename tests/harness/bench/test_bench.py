@@ -1,7 +1,5 @@
 """``bench`` and ``compare`` as a person types them: one real run of a second, and every way of asking wrongly."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Caveats come from the data: none without a reason, and each with its own."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The library and the command of a build load real nodes, and are believed only as far as the nodes agree."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Bytecode is there after ``compile_bytecode``, and where it cannot be kept that is said."""
 
-from __future__ import annotations
-
 import importlib.util
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What a contender makes of its system: who leads, when a write was first acknowledged, when a node serves again."""
 
-from __future__ import annotations
-
 import itertools
 import threading
 import time

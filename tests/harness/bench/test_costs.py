@@ -1,7 +1,5 @@
 """What nodes have sent, as ``ss`` tells it."""
 
-from __future__ import annotations
-
 import shutil
 import socket
 

@@ -1,7 +1,5 @@
 """``bench --matrix events``: the common policy, the load, the tables of medians, and one real run."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import json

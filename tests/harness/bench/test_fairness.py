@@ -1,7 +1,5 @@
 """Which connections a system tries and gets, and which blocks are believed."""
 
-from __future__ import annotations
-
 import pytest
 from dkv_harness.bench import fairness
 from dkv_harness.bench.contenders import ONE_EACH

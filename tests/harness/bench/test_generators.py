@@ -1,7 +1,5 @@
 """Our own generators, as processes, against servers that answer as they are told."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import re

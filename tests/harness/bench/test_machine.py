@@ -1,7 +1,5 @@
 """The machine's own measure: a real server, a real load, and what is kept of it."""
 
-from __future__ import annotations
-
 import json
 import os
 import threading

@@ -1,7 +1,5 @@
 """What is measured, and for whom."""
 
-from __future__ import annotations
-
 import pytest
 from dkv_harness.bench import matrix
 from dkv_harness.errors import UsageError

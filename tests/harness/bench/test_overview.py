@@ -1,7 +1,5 @@
 """The overview's figures, and a load that runs beside the measured one."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

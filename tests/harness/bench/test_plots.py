@@ -1,7 +1,5 @@
 """Charts and their images: what is drawn, that it is legible on both pages, and the same each time."""
 
-from __future__ import annotations
-
 import itertools
 import re
 import xml.etree.ElementTree as ElementTree

@@ -1,7 +1,5 @@
 """A run without processes: contenders that do as they are told, and what is kept of it."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Which rates an open loop offers to whom, and how sizes take turns."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

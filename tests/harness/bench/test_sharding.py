@@ -1,7 +1,5 @@
 """The benchmark of sharding counts what happened, and its summary tells it."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Spreads, pairs, ratios: tables and properties."""
 
-from __future__ import annotations
-
 import math
 import statistics as library
 from collections import Counter

@@ -1,7 +1,5 @@
 """What a run's directory holds after ``summary.write``, and what becomes of directories that are not whole."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

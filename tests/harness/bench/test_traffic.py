@@ -1,7 +1,5 @@
 """What is sent, and in which order."""
 
-from __future__ import annotations
-
 import base64
 import json
 import random

@@ -1,7 +1,5 @@
 """That the workloads are YCSB's: their mixes, their popular records and their scans."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """Runs of the fake system in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Collection

@@ -1,7 +1,5 @@
 """Backups in whole runs of the fake system, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """``chaos --budget`` from its options to its summary. The plans are real; running them is faked, in virtual time."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -1,7 +1,5 @@
 """What people see, and what programs read."""
 
-from __future__ import annotations
-
 import json
 import math
 from dataclasses import replace

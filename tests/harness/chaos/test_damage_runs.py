@@ -1,7 +1,5 @@
 """Runs with damage against the fake system: it meets a minority only, and whoever does not come back is found."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

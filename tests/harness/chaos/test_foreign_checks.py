@@ -1,7 +1,5 @@
 """What finds the bugs of other systems: steady faults, copies compared at rest, lost writes counted."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import replace

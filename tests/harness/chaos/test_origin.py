@@ -1,7 +1,5 @@
 """From which folder a kept run is repeated."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Renewals of certificates in whole runs of the fake system, in virtual time."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Whole runs against the fake system, in virtual time: a correct one is valid, each bug is found and explained."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from pathlib import Path

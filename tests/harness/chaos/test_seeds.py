@@ -1,7 +1,5 @@
 """Many seeds: which violations are new, what the exit code is, and what CI gets to read."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Sequence
 from pathlib import Path

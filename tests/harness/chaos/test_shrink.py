@@ -1,7 +1,5 @@
 """Delta debugging: the smallest part, and the smallest plan of a bug that needs one particular fault."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from pathlib import Path

@@ -5,8 +5,6 @@ Jepsen's tests of etcd, by way of Horn and Kroening's paper "Faster linearizabil
 ``kv/`` has histories of a key-value store with get, put and append. The verdicts are Porcupine's.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 CORPUS = Path(__file__).parents[4] / "shared" / "corpus"

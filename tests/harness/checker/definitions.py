@@ -1,7 +1,5 @@
 """The weaker promises by their definitions: try every set of committed transactions, every order and every source."""
 
-from __future__ import annotations
-
 from itertools import combinations, permutations, product
 
 from dkv_harness.history.events import EventType

@@ -5,8 +5,6 @@ on; ``@a``, ``@b``, … stand for values that nobody else writes. ``quiet``: it 
 on then, and everything has been told.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass
 from typing import Any

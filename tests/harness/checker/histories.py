@@ -1,7 +1,5 @@
 """Random histories: small arbitrary ones, and those of a simulated store that is linearizable or has one fault."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any

@@ -3,8 +3,6 @@
 A specification here is a function (state, f, value) → (state, result) that shares no code with the checker.
 """
 
-from __future__ import annotations
-
 import random
 from itertools import count
 

@@ -1,7 +1,5 @@
 """What strangers feed: a file that cannot be understood is unknown, with a reason, and never a verdict."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The checker agrees with Porcupine on public histories."""
 
-from __future__ import annotations
-
 import pytest
 from dkv_harness.cli import checking
 from dkv_harness.history import files

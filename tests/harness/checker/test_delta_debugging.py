@@ -1,7 +1,5 @@
 """Delta debugging finds the items that are needed, in few trials."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from dkv_harness.checker.delta_debugging import minimize

@@ -1,7 +1,5 @@
 """The checker under test by mutation: what is right is never refused, each fault always is, and is explained."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Judged while it goes on: the same as judged at once, and an invalid history never heals."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

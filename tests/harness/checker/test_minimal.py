@@ -1,7 +1,5 @@
 """The work of explaining a violation in a long history, and the index that keeps it small."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Which snapshots of a mirror show whole batches."""
 
-from __future__ import annotations
-
 import pytest
 from dkv_harness.checker.mirrors import FOLDERS, batch_of, flaws, torn
 

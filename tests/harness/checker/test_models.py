@@ -1,7 +1,5 @@
 """What operations mean, model by model: small tables, each also judged by the brute force where it knows the model."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

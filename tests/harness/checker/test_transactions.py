@@ -1,7 +1,5 @@
 """Transactions against the definition: every order of a few, tried one after the other."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Sequence

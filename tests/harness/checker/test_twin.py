@@ -1,7 +1,5 @@
 """The checker against the brute force: 10,000 random small histories, and no difference."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

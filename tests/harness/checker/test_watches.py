@@ -1,7 +1,5 @@
 """The watch checker: what it lets pass, and each thing that it calls wrong."""
 
-from __future__ import annotations
-
 import pytest
 from dkv_harness.checker.watches import Heard, Watcher, behind, judge, progress
 from dkv_harness.history.events import EventType

@@ -1,7 +1,5 @@
 """The brute force that the checker is compared with: every order, by the definition, no rule but memory."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``dkv-harness check``: what people see, what programs get, exit codes."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """What the doctor tries, and what it only puts together from what it tried."""
 
-from __future__ import annotations
-
 from dkv_harness.cli.doctor import CUTS, DEADLY, GENTLE, PARTS
 from dkv_harness.faults.catalog import KINDS, chosen
 from dkv_harness.faults.kinds.partitions import Partition

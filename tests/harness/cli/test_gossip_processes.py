@@ -1,7 +1,5 @@
 """Gossip on the command line, with fake nodes: whom a node is told of, by which key, and how it is shown."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

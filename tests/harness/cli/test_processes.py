@@ -1,7 +1,5 @@
 """The command line against real processes (fake nodes): every verb, and that nothing is ever left behind."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Exit code 64 for every command line that asks for something that does not exist; 2 is for what is unknown."""
 
-from __future__ import annotations
-
 import errno
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Whoever names the leader in the middle of an election means the one who comes out of it."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 from typing import Any

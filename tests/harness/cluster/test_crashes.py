@@ -1,7 +1,5 @@
 """Which ends are crashes, which lines are bad ones, and what a fault excuses."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """How a sharded cluster is asked for, chosen from and shown."""
 
-from __future__ import annotations
-
 import dataclasses
 import random
 from pathlib import Path

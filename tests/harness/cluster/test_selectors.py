@@ -1,7 +1,5 @@
 """Tables of what each selector means."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """How many nodes a machine is given, and what becomes of answers to the first write."""
 
-from __future__ import annotations
-
 import pytest
 from dkv_harness.cluster import startup
 from dkv_harness.cluster.access.exchange import Reply

@@ -1,7 +1,5 @@
 """The one decoder of ``/status``, on what nodes of each release and in each state send."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

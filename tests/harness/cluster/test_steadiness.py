@@ -1,7 +1,5 @@
 """When a starting cluster counts as steady."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import msgspec

@@ -1,7 +1,5 @@
 """Synthetic load tests, as ``compare`` reads them from their directories, and ways to judge them."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace

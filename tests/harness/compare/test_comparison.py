@@ -1,7 +1,5 @@
 """Two runs: what counts as a regression, what does not, and what is said about both."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from random import Random

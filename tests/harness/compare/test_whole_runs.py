@@ -1,7 +1,5 @@
 """``compare`` of load tests: outages, stalls, failures and limits count, and what cannot be judged does not pass."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A short way to write a fault of a plan."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from dkv_harness.faults.fault import Fault

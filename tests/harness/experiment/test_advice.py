@@ -1,7 +1,5 @@
 """A violation that a setting of the adapter would answer names that setting."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

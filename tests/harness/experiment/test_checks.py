@@ -1,7 +1,5 @@
 """The pure judges: presence, assumptions, the verdict and its sentence."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Which copies of a store the writes of a history allow."""
 
-from __future__ import annotations
-
 import random
 from math import inf
 

@@ -1,7 +1,5 @@
 """What every experiment checks, whatever its workload, and what a caller may leave out."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What gossip must come to, and what is told where it does not."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import pytest

@@ -1,7 +1,5 @@
 """What nodes say of themselves: one seeded violation of each kind, and none where there is none."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

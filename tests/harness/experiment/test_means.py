@@ -1,7 +1,5 @@
 """Which faults a system gets on a machine, and what a refusal says."""
 
-from __future__ import annotations
-
 import pytest
 from dkv_harness.cluster.configuration.layout import ONE_GROUP
 from dkv_harness.errors import UsageError

@@ -1,7 +1,5 @@
 """Faults at their times: they do not meet on one node, refusals are recorded, what was begun is taken back."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from unittest.mock import AsyncMock

@@ -1,7 +1,5 @@
 """Looks that are asked for at the same time: what was said first is heard first."""
 
-from __future__ import annotations
-
 import asyncio
 
 from dkv_harness.experiment.observer import Observer

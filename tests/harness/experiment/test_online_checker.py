@@ -1,7 +1,5 @@
 """The checker's own process takes a history that is larger than a pipe, and tells a violation before the end."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

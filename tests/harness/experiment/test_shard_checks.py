@@ -1,7 +1,5 @@
 """Each check of a sharded run holds of a sound cluster, and fails of one with the flaw that it is for."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

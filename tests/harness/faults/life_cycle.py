@@ -1,7 +1,5 @@
 """Takes one fault through its life on the fake system: drawn, injected, probed and healed."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from functools import partial

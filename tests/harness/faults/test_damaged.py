@@ -1,7 +1,5 @@
 """Who may be damaged, and when a damaged node counts as mended."""
 
-from __future__ import annotations
-
 import pytest
 from dkv_harness.faults.damaged import Damaged
 from dkv_harness.history.records import NodeSample, ReplicaSample

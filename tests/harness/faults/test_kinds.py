@@ -1,7 +1,5 @@
 """Every kind of fault against the fake system: drawn, injected, seen to work, taken back."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import re

@@ -1,7 +1,5 @@
 """Faults of links overlap and end one by one."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from dkv_harness.faults.links import Links, combine

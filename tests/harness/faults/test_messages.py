@@ -1,7 +1,5 @@
 """Faults that tell messages apart, against the fake system: whom they choose, and what each link is told when."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """No kind of fault counts as fired if its injector accepts every request and does nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from dataclasses import replace

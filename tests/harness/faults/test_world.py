@@ -1,7 +1,5 @@
 """Roles become names."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The times of an open loop, and what a window says of the generator that had to keep them."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

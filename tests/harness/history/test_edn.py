@@ -1,7 +1,5 @@
 """The EDN reader: what it understands, and what it refuses."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

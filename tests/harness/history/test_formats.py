@@ -1,7 +1,5 @@
 """Every format that is read: recognised by content, the same operations out, doubts refused."""
 
-from __future__ import annotations
-
 import codecs
 import gzip
 import json

@@ -1,7 +1,5 @@
 """One endless token or line is refused in every format; large values and long histories are not."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import re

@@ -1,7 +1,5 @@
 """Looks at a cluster that nobody runs, for the tests of the live view."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Which clicked commands wait for others."""
 
-from __future__ import annotations
-
 import pytest
 from dkv_harness.live.clicks import conflict
 from dkv_harness.live.dashboard import Command

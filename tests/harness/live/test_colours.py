@@ -1,7 +1,5 @@
 """Red is for trouble, and the leader is seen at a glance."""
 
-from __future__ import annotations
-
 import colorsys
 import re
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Rates and quantiles from two readings of the nodes' counters."""
 
-from __future__ import annotations
-
 import pytest
 from dkv_harness.live.meters import Buckets, quantile, read, traffic
 

@@ -1,7 +1,5 @@
 """Which changes of members the page offers."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

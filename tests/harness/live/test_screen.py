@@ -1,7 +1,5 @@
 """The terminal's frame has room where there is little."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from dkv_harness.cluster.access import links

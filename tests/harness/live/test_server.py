@@ -1,7 +1,5 @@
 """The page's server: what it serves, whom it listens to, what it does."""
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import json

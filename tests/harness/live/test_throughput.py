@@ -1,7 +1,5 @@
 """The throughput and p99 over time, while processes begin, end and stop answering."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

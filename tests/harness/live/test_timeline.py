@@ -1,7 +1,5 @@
 """What becomes of looks: timelines, gaps, the feed, disagreements."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from dataclasses import replace

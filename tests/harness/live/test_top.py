@@ -1,7 +1,5 @@
 """``top`` as a person and as a program use it, on fake nodes."""
 
-from __future__ import annotations
-
 import os
 import pty
 import select

@@ -1,7 +1,5 @@
 """Reads a run's files as a recording, and writes a run whose texts would break a page that did not escape them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from dkv_harness.history.events import Event, EventType, Header

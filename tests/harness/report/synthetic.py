@@ -4,8 +4,6 @@ Operations take effect at a moment between their beginning and their end, in one
 stale read can be put in. The same seed gives the same bytes.
 """
 
-from __future__ import annotations
-
 import heapq
 import json
 from collections.abc import Iterable

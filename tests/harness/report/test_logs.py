@@ -1,7 +1,5 @@
 """The nodes' lines: their times, their bounds, and how text, JUnit and the page show them."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """The plain text, JUnit, the bands they tell of, and the verb that writes them."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import os

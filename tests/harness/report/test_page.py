@@ -1,7 +1,5 @@
 """The page: all of the run is in it, small, and as data only."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Figures, as tables."""
 
-from __future__ import annotations
-
 import pytest
 from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import MISMATCH, Operation

@@ -1,7 +1,5 @@
 """The page's data, taken out of the page again: the twin of ``assets/data.js``."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import re

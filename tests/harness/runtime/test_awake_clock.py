@@ -1,7 +1,5 @@
 """A testbed that was frozen with its nodes: the time is known, and no bound counts it."""
 
-from __future__ import annotations
-
 import asyncio
 import select
 import socket

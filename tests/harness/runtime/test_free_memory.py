@@ -1,7 +1,5 @@
 """How much memory is free, on a machine and in a container."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

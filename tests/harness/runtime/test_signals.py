@@ -1,7 +1,5 @@
 """SIGTERM and SIGHUP end work in order, wherever the loop is when they come."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """What others wrote stays text on a terminal, and columns line up whatever is in them."""
 
-from __future__ import annotations
-
 import ast
 import io
 import os

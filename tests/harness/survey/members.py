@@ -1,7 +1,5 @@
 """Members and surveys of a cluster of three nodes."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from dkv_harness.survey.status import NodeStatus

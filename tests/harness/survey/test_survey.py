@@ -1,7 +1,5 @@
 """The headline, and what is told of a change, as tables."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

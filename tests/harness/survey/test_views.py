@@ -1,7 +1,5 @@
 """From the nodes' answers to the survey, and to its views: who claims, who leads, and what a run keeps."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """An adapter's store in this process, with all that a connection can have and bugs to switch on: for virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncGenerator, Collection, Sequence

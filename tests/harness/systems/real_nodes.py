@@ -1,7 +1,5 @@
 """Starts real processes of adapted systems, and waits for them."""
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 import sys

@@ -1,7 +1,5 @@
 """What the author of an adapter is told of a mistake, and what is no mistake."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import re

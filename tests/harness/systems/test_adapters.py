@@ -1,7 +1,5 @@
 """Every adapter against its real system, and how adapters are found."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

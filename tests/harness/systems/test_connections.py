@@ -1,7 +1,5 @@
 """An HTTP reply counts only if it is whole, and never for another request than its own."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """etcd's client against members that answer, refuse, break off or say nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Awaitable, Callable

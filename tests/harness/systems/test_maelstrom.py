@@ -1,7 +1,5 @@
 """Programs that speak Maelstrom's protocol: a right one, a wrong one, and those that break the protocol."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import shutil

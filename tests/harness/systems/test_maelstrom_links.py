@@ -1,7 +1,5 @@
 """What a shaped link does to the messages of a Maelstrom program, and what it counts as an effect."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What NATS's replies and pages mean."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Transactions of adapters: what the workloads find, what an error says of the outcome, and the real systems."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Clients keep to their times, one thing at a time; late ones skip nothing, and what is left is counted."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

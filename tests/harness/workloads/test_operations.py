@@ -1,7 +1,5 @@
 """One operation of each kind: what the client is asked, and what the history says of every way in which it ends."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What users' clients say that they did, in the words of the history."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest

@@ -1,7 +1,5 @@
 """Numbers of writes against real time."""
 
-from __future__ import annotations
-
 from dkv_harness.history.records import Validity
 from dkv_harness.workloads.revision_order import Order
 

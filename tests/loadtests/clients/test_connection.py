@@ -1,7 +1,5 @@
 """A user's connection, against a server that follows a script."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

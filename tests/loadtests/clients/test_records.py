@@ -1,7 +1,5 @@
 """The keys of YCSB's workloads."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections import Counter

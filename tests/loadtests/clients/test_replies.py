@@ -1,7 +1,5 @@
 """How replies, and their absence, become one word."""
 
-from __future__ import annotations
-
 import pytest
 from dkv_harness.generators.responses import Response, usual_reply
 from dkv_harness.load.clients.replies import document, failure, found_nothing

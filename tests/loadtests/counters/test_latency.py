@@ -1,7 +1,5 @@
 """Microseconds in, microseconds out, also by way of a worker's report."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """What can be required, what is refused, and the exit code that follows."""
 
-from __future__ import annotations
-
 import pytest
 from dkv_harness.load.counters.latency import Latencies
 from dkv_harness.load.counters.requirement import check_names, judge, parse_requirement, verdict_lines

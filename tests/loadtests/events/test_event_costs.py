@@ -1,7 +1,5 @@
 """The events' table of clusters that are formulas, and what can be required of it."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """What the flags ask of a test, and what is refused before any load."""
 
-from __future__ import annotations
-
 import argparse
 import re
 from pathlib import Path

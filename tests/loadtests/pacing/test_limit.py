@@ -1,7 +1,5 @@
 """The search for the highest rate, on a cluster that is a formula."""
 
-from __future__ import annotations
-
 import pytest
 from dkv_harness.generators.schedule import RATE_PER_S_MAX
 from dkv_harness.load.counters.requirement import parse_requirement

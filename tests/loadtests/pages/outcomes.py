@@ -1,7 +1,5 @@
 """The outcome of a synthetic load test, from which tests make pages and files."""
 
-from __future__ import annotations
-
 from dkv_harness.load.counters.timeline import Condition, Timeline, Usage
 from dkv_harness.load.counters.window import Window
 from dkv_harness.load.options import flags

@@ -1,7 +1,5 @@
 """The top of Locust's page: the headline, and a chart with a lane for each node and a mark for each event."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

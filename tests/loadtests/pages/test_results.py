@@ -1,7 +1,5 @@
 """A kept load test: what ``compare`` reads of it, and its page."""
 
-from __future__ import annotations
-
 import json
 import re
 from argparse import Namespace

@@ -1,7 +1,5 @@
 """How a master divides a rate among workers that come, fall silent and return."""
 
-from __future__ import annotations
-
 import math
 import signal
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Plans of load tests, and the record of a restart to judge by them."""
 
-from __future__ import annotations
-
 from dkv_harness.experiment.event_list import Event
 from dkv_harness.load.counters.requirement import parse_requirement
 from dkv_harness.load.options.flags import Plan

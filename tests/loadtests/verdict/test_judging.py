@@ -1,7 +1,5 @@
 """Verdicts on an application that is a formula: it hangs, fails or slows, wholly or in part, briefly or for good."""
 
-from __future__ import annotations
-
 import json
 import math
 from argparse import Namespace

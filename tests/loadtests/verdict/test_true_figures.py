@@ -1,7 +1,5 @@
 """Each figure against a truth that is known: seeded scripts, and the edges of each definition."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from dataclasses import replace

@@ -5,8 +5,6 @@ Virtual time: the figures do not depend on the machine, only how long one waits 
 members is half a second of a free core).
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Iterator

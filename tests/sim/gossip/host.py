@@ -5,8 +5,6 @@ any seed that it does not believe alive, as a node should: who lost its only con
 neither gossip nor Serf brings such islands together.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

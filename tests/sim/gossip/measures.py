@@ -1,7 +1,5 @@
 """How fast, how wrong and how loud a cluster is, beside the formulas that memberlist and the papers give for it."""
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Everything that may go wrong with a cluster, at random, and what must be true when it is over."""
 
-from __future__ import annotations
-
 import random
 
 from dkv.gossip.memberlist.profiles import LAN, LOCAL

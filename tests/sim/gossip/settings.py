@@ -1,7 +1,5 @@
 """What kind of world: how many members, under which profile, on what sort of network."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from dkv.gossip.memberlist.profiles import LAN, Profile

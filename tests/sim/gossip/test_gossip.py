@@ -4,8 +4,6 @@ The watchmen of ``Host`` and ``World`` look on all the time: events come in an o
 not fall, packets are bounded. ``python -m tests.sim.gossip`` measures; nothing here depends on a figure.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from dkv.gossip.memberlist.claims import suspicion_min_s

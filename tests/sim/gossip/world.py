@@ -4,8 +4,6 @@ All randomness comes from the seed. The watchmen count packets after every step:
 it is asked, and what it says of itself is bounded by its profile.
 """
 
-from __future__ import annotations
-
 import heapq
 import random
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Sharded clusters in virtual time. --seeds 0-999 tries many worlds, and --seed 119 tells all that happens in one."""
 
-from __future__ import annotations
-
 import argparse
 import gc
 import logging

@@ -1,7 +1,5 @@
 """An asyncio loop for each simulated process, all in one thread and on one virtual clock."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Coroutine

@@ -1,7 +1,5 @@
 """One store without groups, which the cluster must look like. It shares no logic with the product."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field

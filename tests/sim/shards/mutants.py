@@ -1,6 +1,5 @@
 """Each mutant changes a few words of the product, and must break the invariant it names."""
 
-from __future__ import annotations
 import __future__
 
 import argparse

@@ -1,7 +1,5 @@
 """What a seed decides before its world begins. Limits are small, so that a few keys reach all of them."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

@@ -1,7 +1,5 @@
 """The eight invariants of a sharded cluster."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 

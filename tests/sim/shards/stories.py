@@ -1,7 +1,5 @@
 """A story is a directed test in a small simulated cluster with shards."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from dkv.kv import features

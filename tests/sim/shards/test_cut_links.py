@@ -1,7 +1,5 @@
 """A sharded cluster serves every key at every node across a cut link, and keeps leaderships from flapping nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """A write across groups is atomic, at whichever step one of its groups loses its majority."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """A busy leader leaves a follower out of its rounds, but not while a request waits there for the next entries."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

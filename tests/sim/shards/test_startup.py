@@ -1,7 +1,5 @@
 """When the start of a sharded node is over, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

@@ -1,7 +1,5 @@
 """What random worlds meet too rarely, or cannot judge since it only costs time. All invariants are checked here too."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Watches at a node without replicas, in situations that real nodes reach only slowly or by chance."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import patch
 

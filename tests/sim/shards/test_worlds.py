@@ -1,7 +1,5 @@
 """Random sharded worlds keep the eight invariants, and a mutant of each invariant is found."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A seed's story: a cluster of one group is sharded in a storm while clients use it, and then left in peace."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import random

@@ -1,7 +1,5 @@
 """The line that nodes log for the deletion of a large prefix."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

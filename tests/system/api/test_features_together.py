@@ -4,8 +4,6 @@
 two of tokens, TLS, groups and a load balancer in all four ways.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import itertools

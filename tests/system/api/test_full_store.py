@@ -1,7 +1,5 @@
 """Real nodes with different limits on memory: the store fills up, says so, and goes on by itself."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The history of kept keys on real nodes: against a model, by every path, and through all that moves data."""
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import json

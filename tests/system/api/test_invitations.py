@@ -1,7 +1,5 @@
 """Which real nodes serve the gets of a client that makes a light load."""
 
-from __future__ import annotations
-
 import pytest
 
 from dkv.client import Client

@@ -1,7 +1,5 @@
 """The largest value passes every way in and out, also where JSON makes it six times as long."""
 
-from __future__ import annotations
-
 import pytest
 
 from dkv.client import AsyncClient, Client, Get, Set

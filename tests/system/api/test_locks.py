@@ -1,7 +1,5 @@
 """Locks through real nodes and clients: one holder at a time, in order, whatever becomes of leader or holder."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import pty

@@ -1,7 +1,5 @@
 """A write whose reply is lost while other clients fill the table of ids, or while the cluster is upgraded."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Callable
 from itertools import count

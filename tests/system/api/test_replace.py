@@ -1,7 +1,5 @@
 """``dkv import --replace`` on real nodes: the way back to an export, with a mirror, groups and tokens."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """What goes wrong with one connection ends that connection, and only a broken invariant ends the node."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -1,7 +1,5 @@
 """Scans through real nodes: in order, at any of them, and of one state while others write."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

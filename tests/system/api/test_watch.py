@@ -1,7 +1,5 @@
 """Watches at real nodes: through a kill, a change of leader, a restart; and how the command ends."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

@@ -1,7 +1,5 @@
 """A watch never looks healthy while it is deaf: with the clients, the command, a browser and the manual."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Watches and mirrors of both clients leave a node that has failed, without waiting for their stream to end."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack, ExitStack
 

@@ -1,7 +1,5 @@
 """The whole testbed on real processes: a short run is valid and leaves its files, again; a broken node is found."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import signal

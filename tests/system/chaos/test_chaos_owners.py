@@ -1,7 +1,5 @@
 """Owners and scripts on real nodes: a sound one passes, and a broken promise is named and replayed."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import sys

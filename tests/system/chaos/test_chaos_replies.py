@@ -1,7 +1,5 @@
 """The workload ``replies`` on a real node: sound clients pass, and one trial can be repeated."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

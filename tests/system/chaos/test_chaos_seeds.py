@@ -1,7 +1,5 @@
 """Chaos in short: five nodes, several seeds, and nothing may be wrong. What a push must survive."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The procedures of operators on real nodes, under load."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A few crashes of real nodes: the node as it is forgets nothing, and one that does is found."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """The judge can fail: a healthy record, and one seeded violation of each kind."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """The faults of an application's links as commands and as Locust events."""
 
-from __future__ import annotations
-
 import json
 import socket
 import sys

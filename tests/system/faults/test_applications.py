@@ -3,8 +3,6 @@
 Times have lower bounds only, so that a busy machine fails no test.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

@@ -1,7 +1,5 @@
 """Damaged files on real nodes: by hand, in the fixture and in a chaos run."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import sys

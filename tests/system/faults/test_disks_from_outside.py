@@ -1,7 +1,5 @@
 """Whole clusters on the testbed's own disks: a store without hooks, and dkv."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

@@ -3,8 +3,6 @@
 No measurement asks a fault port. Times have lower bounds only, so that a busy machine fails no test.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import time

@@ -1,7 +1,5 @@
 """Real nodes that are told to suffer, by their fault ports: cuts, and clocks that lie."""
 
-from __future__ import annotations
-
 import http.client
 import json
 from collections.abc import Iterator

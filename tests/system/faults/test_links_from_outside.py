@@ -1,7 +1,5 @@
 """Whole clusters whose links the kernel breaks: between nodes in a user's test, and between clients and nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 import sys

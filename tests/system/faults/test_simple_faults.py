@@ -1,7 +1,5 @@
 """The simple faults on real nodes: they combine, are shown under the names that were typed, and end."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 

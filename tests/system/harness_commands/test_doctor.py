@@ -1,7 +1,5 @@
 """``dkv-harness doctor`` on this machine: a word on every kind of fault, and none that cannot be had."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

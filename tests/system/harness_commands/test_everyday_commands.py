@@ -1,7 +1,5 @@
 """The testbed's commands on real nodes: after removals that it did not make, with a wrapper, and with roles."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import signal

@@ -1,7 +1,5 @@
 """The live view sees what happens to real nodes, and when."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

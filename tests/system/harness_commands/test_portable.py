@@ -3,8 +3,6 @@
 On Linux ``tests/without_linux`` hides it from every process; on another system the same tests meet the real thing.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

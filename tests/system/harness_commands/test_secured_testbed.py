@@ -1,7 +1,5 @@
 """The verbs of the testbed on a cluster with TLS and tokens."""
 
-from __future__ import annotations
-
 import os
 import random
 import shlex

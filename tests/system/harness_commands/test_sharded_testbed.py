@@ -1,7 +1,5 @@
 """The testbed on real sharded nodes: a short chaos run, the verbs and the fixture."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

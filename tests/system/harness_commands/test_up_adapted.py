@@ -1,7 +1,5 @@
 """``up --system`` and the verbs that work on another system's cluster."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

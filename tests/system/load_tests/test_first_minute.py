@@ -1,7 +1,5 @@
 """What a new user types first, and how such a user ends Locust."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

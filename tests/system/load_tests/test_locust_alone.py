@@ -1,7 +1,5 @@
 """One misbehaving locustfile with dkv's import. Where Locust alone would fail, the exit code must be Locust's."""
 
-from __future__ import annotations
-
 import os
 import signal
 from pathlib import Path

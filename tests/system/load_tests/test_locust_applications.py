@@ -1,7 +1,5 @@
 """The verdict from outside: real Locust processes against an application that misbehaves on order."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Load tests of a store as it is deployed: at a distance, over TLS, behind a proxy, and with production's settings."""
 
-from __future__ import annotations
-
 import re
 import ssl
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Locust as its users drive it, against one real node: by a script, by its page, by files and variables, at a rate."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Locust against real nodes: watches, tokens and TLS, tags, a ramp, a worker of its own, faults in the report."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

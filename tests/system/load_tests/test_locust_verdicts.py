@@ -1,7 +1,5 @@
 """Load tests with events on real nodes: the manual's web shop, crashes, rates that are too high, and lost workers."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

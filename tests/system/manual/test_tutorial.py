@@ -1,7 +1,5 @@
 """The tutorial's one adapter under pytest, chaos, bench and Locust, from a directory of the reader's own."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

@@ -3,8 +3,6 @@
 At the end of each: nothing acknowledged is gone, no read was stale, the nodes agree, nobody complained.
 """
 
-from __future__ import annotations
-
 import signal
 import threading
 import time

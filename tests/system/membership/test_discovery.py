@@ -1,7 +1,5 @@
 """Real nodes that find each other by gossip alone: as they start, after restarts, wiped, added, gone, and by a key."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """A founder that lost its disk and is started again as at first: one cluster in the end, and nothing is lost."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import signal

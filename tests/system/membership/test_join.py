@@ -1,7 +1,5 @@
 """Nodes that find each other by gossip: through whom they join, how they are missed, how they are found again."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 import subprocess

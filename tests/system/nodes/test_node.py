@@ -1,7 +1,5 @@
 """Nodes as processes: founding, joining, coming back, leaving, and the ways in which they refuse."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """TLS and tokens are switched on in a cluster that runs, as the manual says it, and no client meets an error."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import threading

@@ -1,7 +1,5 @@
 """A node as a service: signals, a lost terminal, and what it tells systemd."""
 
-from __future__ import annotations
-
 import os
 import resource
 import signal

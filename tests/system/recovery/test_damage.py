@@ -1,7 +1,5 @@
 """Real nodes whose files are damaged: they mend themselves where that is safe, and else wait and say why."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A user shards three real nodes by ``dkv shards``, moves things by hand, and sees a group lose its leader."""
 
-from __future__ import annotations
-
 import json
 from urllib.request import urlopen
 

@@ -1,7 +1,5 @@
 """What is allowed of one group's request must not outgrow an entry on its way between several."""
 
-from __future__ import annotations
-
 import pytest
 from dkv_harness.pytest_plugin import MakeCluster
 

@@ -1,7 +1,5 @@
 """Watches at the real nodes of a sharded cluster. Groups have one replica, so most histories are at another node."""
 
-from __future__ import annotations
-
 import signal
 from collections import defaultdict
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Real nodes with several groups: the whole API at any node, and a cluster's life while clients go on."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import signal

@@ -1,7 +1,5 @@
 """The tests of upgrades get the versions that they ask for, or say why not."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

@@ -4,8 +4,6 @@ The systems' own client libraries are not used, because each hides or prolongs a
 all, any difference in the results comes from the servers. ``DESCRIPTION`` describes the policy for a run's summary.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, defaultdict, deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence

@@ -6,8 +6,6 @@ mechanisms, it is set up from the start. So its overhead is also part of the bas
 first event (the *quiet window*).
 """
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 import time

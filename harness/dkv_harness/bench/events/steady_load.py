@@ -7,8 +7,6 @@ After its warm-up, the process notifies its parent, and then sends load until it
 sends it a ``Node`` for each node that joins. At the end the process sends every request's result to the parent.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import time

@@ -1,7 +1,5 @@
 """A closed-loop load generator that works through any system's adapter. ``AdaptedNodes`` runs it in a process."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import itertools

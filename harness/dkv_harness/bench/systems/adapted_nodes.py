@@ -4,8 +4,6 @@ By default the load is sent through the adapter's connections. A subclass gets a
 ``wire``, or by also inheriting from ``HttpContender``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """``DkvNodes`` is the benchmark's ``Contender`` for any build of dkv. Fault injection is off, since it costs time."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

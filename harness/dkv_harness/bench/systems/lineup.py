@@ -1,7 +1,5 @@
 """Creates the benchmarked cluster (``Contender``) for a system's name, and finds out which systems are installed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ groups, and groups to nodes. The functions at the end of this module compute fro
 spread, and what has moved.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import Counter

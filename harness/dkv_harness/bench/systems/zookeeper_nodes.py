@@ -1,7 +1,5 @@
 """ZooKeeper as a system under test. Its requests are encoded in advance, so the client does not limit throughput."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Iterable, Sequence

@@ -6,8 +6,6 @@ compressed as in every client: a field is added to HPACK's dynamic table once (R
 byte.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import deque
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ owns its socket. A ``Wire`` must not, so that the same I/O loop can drive all sy
 makes four Python calls for each reply, whereas this module makes one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import httptools

@@ -4,8 +4,6 @@ All requests of a connection share one reply subject, which saves the servers a 
 still be matched to requests, because a stream acknowledges messages in order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from dkv_harness.bench.wires.wire import Wire

@@ -5,8 +5,6 @@ the load starts. Each call of ``send`` or ``feed`` handles all requests of one s
 a request costs about a microsecond plus the system calls.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """A ZooKeeper session with many requests in flight. Its servers answer a session's requests in their order. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from collections.abc import Sequence

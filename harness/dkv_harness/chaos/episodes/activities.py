@@ -1,7 +1,5 @@
 """Starts a step's Raft activity, such as an election, and either interrupts it with a fault or lets it finish."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

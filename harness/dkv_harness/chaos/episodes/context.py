@@ -1,7 +1,5 @@
 """``Context`` holds the objects that the parts of an episode's step share."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from dkv_harness.chaos.episodes.fault_log import FaultLog

@@ -3,8 +3,6 @@
 These faults are chosen during the run, so the plan does not list them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 
 from dkv_harness.faults.catalog import KINDS

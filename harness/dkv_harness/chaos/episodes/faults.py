@@ -2,8 +2,6 @@
 No I/O.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 So every episode begins alike, and a failing one can be run alone.
 """
 
-from __future__ import annotations
-
 from dkv_harness.chaos.episodes.context import CHANGE_S, Context
 from dkv_harness.chaos.episodes.faults import Faults
 from dkv_harness.survey.status import NodeStatus

@@ -2,8 +2,6 @@
 each fault.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Collection

@@ -6,8 +6,6 @@ to be committed. For example, a node that has missed a join can form a majority 
 list does not include that member.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Collection, Mapping, Sequence
 

@@ -3,8 +3,6 @@
 The code calls such a fault an *obstacle*.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """``Requests`` sends the episodes' own reads and writes to single nodes, and records them in the history."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Sequence

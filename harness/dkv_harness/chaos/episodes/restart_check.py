@@ -3,8 +3,6 @@
 Random restarts would hardly ever test this, because a log is seldom truncated and soon grows again.
 """
 
-from __future__ import annotations
-
 from dkv_harness.chaos.episodes.context import Context
 from dkv_harness.chaos.episodes.faults import Faults
 from dkv_harness.chaos.episodes.story import names

@@ -1,7 +1,5 @@
 """``EpisodeRunner`` carries out the steps of a run's plan, one after the other."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

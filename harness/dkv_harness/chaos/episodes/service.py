@@ -4,8 +4,6 @@ The check has a time limit, whose clock runs only while all nodes of the majorit
 overloaded machine cannot cause a violation. If the nodes stay unresponsive, the check is reported as skipped.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 

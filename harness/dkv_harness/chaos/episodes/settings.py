@@ -1,7 +1,5 @@
 """The settings of dkv's nodes in a run with episodes."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """``Story`` is the text log of what the episodes did, for the reports. It also keeps counts for the summary. No I/O."""
 
-from __future__ import annotations
-
 from bisect import insort
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping

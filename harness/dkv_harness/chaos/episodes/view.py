@@ -3,8 +3,6 @@
 It polls through the run's observer, which also records and checks each status.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

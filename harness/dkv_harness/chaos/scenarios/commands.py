@@ -3,8 +3,6 @@
 It prints a line for each step, and then the verdict.
 """
 
-from __future__ import annotations
-
 import shlex
 import sys
 import tempfile

@@ -5,8 +5,6 @@ nodes return. The first node of the new cluster reuses the name and the addresse
 case, because the returning nodes connect to it, and clients know the addresses of both clusters.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Collection, Iterable, Mapping, Sequence

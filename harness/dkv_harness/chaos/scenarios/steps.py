@@ -5,8 +5,6 @@ wait and to run clients. A script waits for conditions and never for fixed times
 machine.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """``upgrade`` is the script of a rolling upgrade: each node is restarted with the new version, followers first."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 It prints a line for each crash, then a table and the verdict.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shlex

@@ -14,8 +14,6 @@ For the crash points of installing a snapshot, the victim is a follower. It is c
 entries that it needs, and it dies when it is reconnected.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 

@@ -5,8 +5,6 @@ and by a power loss. Then it crashes a node at its first fsync, at its second, a
 it can be repeated, such as ``append.before_commit@1/follower/power``. This module does no I/O.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum

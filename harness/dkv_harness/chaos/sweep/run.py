@@ -3,8 +3,6 @@
 A violation ends the sweep, and the nodes' data is left as it was at that moment.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial

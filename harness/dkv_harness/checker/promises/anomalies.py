@@ -8,8 +8,6 @@ reveal the order of the core's writes, but every possible order has a forbidden 
 depend on that order, it is reported. Otherwise the writes are assumed to have taken effect in chronological order.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace

@@ -3,8 +3,6 @@
 A promise is reported as kept only if a valid order of the operations was found for it, or for a stronger promise.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """Draws an anomaly's cycle of transactions as text and as SVG: one below the other, and an arrow back to the first."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from html import escape
 from textwrap import wrap

@@ -5,8 +5,6 @@ reads may have seen (the read's *sources*). An operation on one key is a transac
 committed write explains is reported here already, as ``BadRead``.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """An acyclic graph that keeps a topological order while edges are added and removed (Pearce and Kelly)."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Sequence
 from heapq import heappop, heappush

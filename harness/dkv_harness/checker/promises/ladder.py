@@ -1,7 +1,5 @@
 """The promises (consistency models) that can be checked, and which of them implies which."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 from dkv_harness.history.records import declare_check

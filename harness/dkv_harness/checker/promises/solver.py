@@ -13,8 +13,6 @@ close a cycle, it undoes the latest choice that contributed to those cycles. To 
 The result is valid if an order was found and verified, and invalid if all choices were exhausted.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

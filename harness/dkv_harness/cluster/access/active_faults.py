@@ -5,8 +5,6 @@ know the command that caused a fault: for example, both ``isolate`` and ``partit
 taken from the log of the testbed's commands (``acts``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from itertools import product

@@ -3,8 +3,6 @@
 Each function sends requests to the supervisor (the nodes' parent process), and may raise HarnessError.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 

@@ -7,8 +7,6 @@ Generated load uses other clients, each suited to its caller's concurrency model
 ``bench.wires.http1`` (no I/O), ``systems.connections`` (coroutines) and ``load.clients.connection`` (greenlets).
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import select

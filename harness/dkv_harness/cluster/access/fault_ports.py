@@ -8,8 +8,6 @@ delay or a loss rate is set at only one end. These are therefore also recorded i
 sends them to the new process. Cuts are not recorded, because scripts rely on ``restart all`` to end a partition.
 """
 
-from __future__ import annotations
-
 import json
 import time
 import uuid

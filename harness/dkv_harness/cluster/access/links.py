@@ -6,8 +6,6 @@ A cut is sent to both ends of a link, so that it holds while one of them is dead
 delay or a loss rate, is sent to one end only, because at both ends it would apply twice.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any

@@ -4,8 +4,6 @@ The supervisor is the nodes' parent process. ``survey_nodes`` queries dkv's node
 tests alike. Its counterpart for other systems is ``systems.clients.adapted_client.survey_adapted``.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress

@@ -5,8 +5,6 @@ with code 0 whenever it is started. The testbed drops it from the roster only af
 user may empty the node's data directory to let it join again.
 """
 
-from __future__ import annotations
-
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.survey.survey import Member, State, Survey
 

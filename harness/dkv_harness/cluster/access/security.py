@@ -1,7 +1,5 @@
 """The certificates and tokens of a cluster of the testbed: making them, renewing them and using them."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import secrets

@@ -3,8 +3,6 @@
 The proxy terminates TLS, using the node's own certificate, because it has to rewrite the node addresses in replies.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

@@ -1,7 +1,5 @@
 """Models the active faults between applications and nodes, and how several faults combine. No I/O."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

@@ -4,8 +4,6 @@ The library httptools is unsuitable for this. It discards framing bytes such as 
 reply to HEAD has no body.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ The module ``translation`` replaces the node addresses in replies with these por
 if it were connected directly, and cannot bypass a fault. The nodes are unaware of the proxy.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

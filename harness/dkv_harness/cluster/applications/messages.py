@@ -1,7 +1,5 @@
 """The requests that the testbed's commands send to the application proxy via the supervisor, and its replies."""
 
-from __future__ import annotations
-
 import msgspec
 
 from dkv_harness.cluster.applications.faults import Fault

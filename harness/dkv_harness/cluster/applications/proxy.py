@@ -4,8 +4,6 @@ It runs as a separate child of the supervisor, because heavy traffic inside the 
 limit the nodes' CPU use.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """``Side`` is one of the two sockets of a proxied connection, with the queue of data to be written to it."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import socket

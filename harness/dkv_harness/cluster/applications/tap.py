@@ -4,8 +4,6 @@ Each event of a watch is a reply of its own, however the node has packed the eve
 neither are preliminary replies. No I/O.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator
 

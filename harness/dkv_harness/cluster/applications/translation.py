@@ -8,8 +8,6 @@ escaped, so their text cannot be mistaken for a ``rest`` field. Raw values, back
 because their content type is not ``application/json``.
 """
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from collections.abc import Callable, Iterator

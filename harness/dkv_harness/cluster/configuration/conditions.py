@@ -3,8 +3,6 @@
 Unlike faults, conditions last as long as the cluster. Every node starts with them, and ``heal`` restores them.
 """
 
-from __future__ import annotations
-
 import re
 
 from dkv.notation import quoted, seconds_in

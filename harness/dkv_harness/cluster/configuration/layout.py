@@ -1,7 +1,5 @@
 """The sharding options with which the nodes of a local cluster are started: Raft groups, replicas and zones."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 

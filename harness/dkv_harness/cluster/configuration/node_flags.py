@@ -5,8 +5,6 @@ flag in ``DEFAULTS`` if the user's command already sets that option. It always p
 and certificates, because it depends on them.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

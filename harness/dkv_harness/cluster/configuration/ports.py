@@ -15,8 +15,6 @@ The process that chooses a block holds it from then on, and hands the holding so
 On other systems no TCP port is held, and the claim is a locked file.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

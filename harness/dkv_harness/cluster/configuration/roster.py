@@ -4,8 +4,6 @@ A name is never used twice in one run directory, because a node that left keeps 
 mistaken for a new one. ``node_flags`` builds each node's command line from the roster.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import json
 from collections.abc import Callable

@@ -16,8 +16,6 @@ The lock tells whether the cluster is running. The kernel releases it when its h
 process id that is read from it while it is held can never be a recycled one.
 """
 
-from __future__ import annotations
-
 import base64
 import fcntl
 import os

@@ -5,8 +5,6 @@ Its fields are named like the commands' parameters and the fixture's keyword arg
 fields. A new option therefore has to be declared only here.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass, fields

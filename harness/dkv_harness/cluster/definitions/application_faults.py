@@ -3,8 +3,6 @@
 The proxy in ``cluster.applications`` implements them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial

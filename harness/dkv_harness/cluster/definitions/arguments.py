@@ -1,7 +1,5 @@
 """The types of the commands' arguments, such as a selector or a delay."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 ``verbs.commands.DEFINITIONS`` has all definitions, including those of ``simple_faults`` and ``application_faults``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum

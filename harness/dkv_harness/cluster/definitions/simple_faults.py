@@ -3,8 +3,6 @@
 A new simple fault needs only a definition here, and a method in ``fixtures/cluster.py``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum

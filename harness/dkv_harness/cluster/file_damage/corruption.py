@@ -3,8 +3,6 @@
 It refuses if the damage would leave a Raft group without a majority of undamaged nodes.
 """
 
-from __future__ import annotations
-
 import random
 import re
 from collections.abc import Iterable

@@ -5,8 +5,6 @@ The node prints the event ``damaged`` when it finds damage, and ``ready`` when i
 read them.
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Scans a stopped node's data directory, and applies to it the damage that the module ``damage`` chooses."""
 
-from __future__ import annotations
-
 import os
 import random
 from collections.abc import Collection, Iterator

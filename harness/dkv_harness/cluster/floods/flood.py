@@ -4,8 +4,6 @@
 process exits when that file is deleted, so that a ``heal`` from any process ends the flood.
 """
 
-from __future__ import annotations
-
 import math
 import re
 import time

@@ -4,8 +4,6 @@ It simulates a plain HTTP client that never backs off. It follows redirects and 
 serve, but ignores ``Retry-After``, so the nodes have to protect themselves.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import itertools

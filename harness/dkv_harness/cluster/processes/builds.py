@@ -5,8 +5,6 @@ with one another, and the upgrade scenario begins with an older one. ``part`` re
 manifest records its commit, command and machine.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import platform

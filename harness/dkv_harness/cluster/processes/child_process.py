@@ -11,8 +11,6 @@ The blocking methods wait in ``select.poll``, so under Locust they let gevent ru
 methods import asyncio, because that import would account for a fifth of the startup time of each command and child.
 """
 
-from __future__ import annotations
-
 import os
 import pkgutil
 import select

@@ -1,7 +1,5 @@
 """Reads the CPU quota that a container or a systemd unit gives a process, from Linux control groups (v1 or v2)."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath

@@ -1,7 +1,5 @@
 """Runs the ``dkv`` command, so that the testbed administers a cluster with the same tool as a human operator."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

@@ -6,8 +6,6 @@ also start other processes, for instance to pipe the log. Once the node has ende
 finish.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

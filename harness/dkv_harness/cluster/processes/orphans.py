@@ -9,8 +9,6 @@ start time, so a process that reuses a pid is never killed. The program is run b
 testbed.
 """
 
-from __future__ import annotations
-
 import sys
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Helpers for starting the testbed's child processes: their command line, environment, and exit with the parent."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -4,8 +4,6 @@ A node writes its pid into the lock file of its data directory. That pid may be 
 only if the process descends from the wrapper.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

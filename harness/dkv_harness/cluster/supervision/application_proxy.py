@@ -1,7 +1,5 @@
 """``ApplicationProxy`` is the supervisor's handle on the proxy process between users' applications and the nodes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Sequence
 from typing import Any

@@ -3,8 +3,6 @@
 A request and its reply are one JSON line each, on a unix socket in the run directory.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket

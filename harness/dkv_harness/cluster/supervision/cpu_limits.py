@@ -8,8 +8,6 @@ killed, the nodes die too, so none is left suspended. The limiter never resumes 
 stopped. It may undo a SIGSTOP from outside the testbed, if that coincides with one of its own signals.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import signal

@@ -1,7 +1,5 @@
 """The subcommands that break the links between a user's application and the nodes."""
 
-from __future__ import annotations
-
 import uuid
 
 from dkv_harness.cluster.access import applications

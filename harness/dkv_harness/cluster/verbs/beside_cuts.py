@@ -1,7 +1,5 @@
 """The extra steps that a membership change or a leadership transfer needs while links are cut."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace

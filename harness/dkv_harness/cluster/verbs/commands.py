@@ -1,7 +1,5 @@
 """The definitions of all commands and faults that act on a running cluster, and ``carry_out``, which runs one."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ They use the nodes' HTTP API, as an operator would. The command line calls them,
 through ``DkvSystem``. The *roster* is the testbed's own list of the cluster's nodes.
 """
 
-from __future__ import annotations
-
 from concurrent.futures import wait
 from functools import partial
 from typing import Any

@@ -4,8 +4,6 @@ A *slot* is one of the 256 hash classes of keys, and belongs to one Raft group. 
 leader of group 1. A cluster has *settled* when nothing is left to move.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping, Sequence
 from typing import Any

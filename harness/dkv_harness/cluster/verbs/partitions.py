@@ -1,7 +1,5 @@
 """The subcommands that inject link, disk, CPU and clock faults, and the functions that list the active faults."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from itertools import chain

@@ -7,8 +7,6 @@ themselves.
 A command is a text such as ``kill leader``, or the title of a row such as ``kill n1, by hand``.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 from dkv_harness.cluster.acts import DOWN, UP

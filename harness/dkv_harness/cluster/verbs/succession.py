@@ -5,8 +5,6 @@ test schedules do not use this module. There the simulated users already measure
 leader would delay the next scheduled command.
 """
 
-from __future__ import annotations
-
 import signal
 import threading
 import time

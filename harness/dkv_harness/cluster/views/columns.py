@@ -3,8 +3,6 @@
 To add a column, give ``NodeRow`` a field, fill it in ``node_row``, and add its cell to ``CELLS``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

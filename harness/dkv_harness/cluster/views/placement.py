@@ -1,7 +1,5 @@
 """The table of which nodes hold and lead each Raft group, as ``status``, ``top`` and ``ui`` show it. It does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

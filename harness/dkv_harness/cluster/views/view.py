@@ -3,8 +3,6 @@
 rich is imported only when it is needed, so that the import takes no CPU time from the nodes of a starting cluster.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -8,8 +8,6 @@ Invariant: requests are served one at a time, so each is atomic for the program 
 other threads.
 """
 
-from __future__ import annotations
-
 import errno
 import itertools
 import os

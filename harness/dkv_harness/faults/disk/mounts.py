@@ -3,8 +3,6 @@
 The function ``obstacle`` returns the reason why FUSE disks do not work on this machine. All calls in this module block.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 import math

@@ -4,8 +4,6 @@ Mounts in the namespace are invisible from outside. The namespace disappears whe
 can be left behind.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import signal

@@ -9,8 +9,6 @@ changed nothing. All operations must come from the thread that serves the node, 
 calls.
 """
 
-from __future__ import annotations
-
 import errno
 import itertools
 import math

@@ -5,8 +5,6 @@ standard input is a socket to the testbed, with one JSON line for each request a
 the testbed exits, for whatever reason. This process then kills the node and exits.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

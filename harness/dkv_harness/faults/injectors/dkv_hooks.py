@@ -1,7 +1,5 @@
 """``DkvHooks`` sets a node's clocks and kill points (named places in the code where the node kills itself)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from typing import Any

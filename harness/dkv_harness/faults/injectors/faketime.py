@@ -8,8 +8,6 @@ A fast or slow clock is emulated by changing the offset in small steps. libfaket
 because changing it makes a monotonic clock go backwards.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import os

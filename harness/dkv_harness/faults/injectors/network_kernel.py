@@ -21,8 +21,6 @@ The hub is a namespace too, so the machine's own network is never changed. Unles
 a user namespace, which needs no privileges. Files, processes and unix sockets are the same inside.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -4,8 +4,6 @@
 due. Other links bypass the device. ``Line`` decides what happens to each packet, and does no I/O.
 """
 
-from __future__ import annotations
-
 import fcntl
 import heapq
 import itertools

@@ -7,8 +7,6 @@ program that flushes in another way, such as with ``O_DSYNC``, is not delayed.
 The program keeps the process id of this command. The helper exits when no process with the filter is left.
 """
 
-from __future__ import annotations
-
 import ctypes
 import fcntl
 import math

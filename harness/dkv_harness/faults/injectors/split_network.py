@@ -3,8 +3,6 @@
 It is used for dkv and for Maelstrom programs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 

@@ -13,8 +13,6 @@ Invariant: the runs are determined by the ``Offer`` (the available options), the
 of which faults had an effect.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence

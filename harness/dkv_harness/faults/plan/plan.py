@@ -4,8 +4,6 @@ The same seed gives the same bytes. plan.json has the digest of operations.jsonl
 the same operations. Times count from the start of the clients' work, and are rounded to milliseconds.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Collection, Sequence

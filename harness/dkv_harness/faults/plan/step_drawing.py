@@ -5,8 +5,6 @@ independent draws would leave most combinations out. So each choice is drawn wit
 before all have been used.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 import random

@@ -5,8 +5,6 @@ not by name, and has no start time. It stores all its random choices, so a repla
 cluster in the same state.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 import msgspec

@@ -1,7 +1,5 @@
 """A ``Timetable`` finds the planned faults near a time, at a cost that does not grow with the plan's length. Pure."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 

@@ -3,8 +3,6 @@
 The command line imports this module, so it imports nothing else from the testbed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum, auto

@@ -1,7 +1,5 @@
 """An asyncio loop inside a Locust (gevent) process, for ``AsyncClient`` and the adapters of other systems."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
 from functools import cache

@@ -3,8 +3,6 @@
 A general-purpose HTTP client would use five times as much CPU per request as Locust itself does.
 """
 
-from __future__ import annotations
-
 import socket
 import ssl
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Keeps Locust users away from nodes that are silent or not ready, as a load balancer's health checks do."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable
 from contextlib import closing

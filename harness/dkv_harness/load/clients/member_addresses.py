@@ -1,7 +1,5 @@
 """Reads the members' addresses from a node's reply, and tests whether two spellings denote the same address."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Collection, Mapping
 from ipaddress import ip_address

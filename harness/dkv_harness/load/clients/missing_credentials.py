@@ -4,8 +4,6 @@ It also produces advice on how to fix that. Only the Locust user classes that dk
 automatically. Other classes do not, because they may also send requests to other hosts, which must not see the token.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from dkv_harness.cluster.configuration.rundir import RunDir

@@ -1,7 +1,5 @@
 """The limit on this process's open files, of which each connection takes one."""
 
-from __future__ import annotations
-
 import errno
 import io
 import os

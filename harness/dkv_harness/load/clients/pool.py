@@ -3,8 +3,6 @@
 The number of connections therefore never exceeds the peak number of concurrent requests.
 """
 
-from __future__ import annotations
-
 import ssl
 from collections import Counter, defaultdict
 from collections.abc import Mapping

@@ -5,8 +5,6 @@ is used. An ``AsyncClient`` opens its shared connection for writes on demand. At
 during the measurement, which then delays those writes.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextvars import ContextVar

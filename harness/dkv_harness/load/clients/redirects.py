@@ -4,8 +4,6 @@ A redirect contains the address that the leader advertises. Behind published con
 can reach that address. So each address in ``--host`` is queried to find out which node it belongs to.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Collection, Iterable, Mapping

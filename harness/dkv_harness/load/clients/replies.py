@@ -4,8 +4,6 @@ The code is the reply's own ``code``, or one of the constants below if there was
 because messages name keys and nodes, and would split one kind of failure into a thousand.
 """
 
-from __future__ import annotations
-
 from base64 import b64decode
 from dataclasses import dataclass
 from typing import Any

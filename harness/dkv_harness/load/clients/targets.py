@@ -4,8 +4,6 @@ The first of these sources that applies is used: the option ``--host``, the clus
 directory, and the variable ``DKV_NODES``.
 """
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Mapping
 from contextlib import suppress

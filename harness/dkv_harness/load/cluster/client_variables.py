@@ -1,7 +1,5 @@
 """Sets environment variables so that ``Client.from_env()`` in a locustfile connects to the cluster under test."""
 
-from __future__ import annotations
-
 from collections.abc import MutableMapping, Sequence
 from contextlib import suppress
 

@@ -3,8 +3,6 @@
 The results are drawn in the test's chart. "The testbed" is ``dkv-harness``, if that is what runs the nodes.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Collection, Sequence

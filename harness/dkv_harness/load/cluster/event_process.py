@@ -8,8 +8,6 @@ For a system other than dkv, this process also starts the nodes. Only the proces
 into their links and disks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import shutil

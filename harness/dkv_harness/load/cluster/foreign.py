@@ -1,7 +1,5 @@
 """Runs the load test against a system other than dkv, such as etcd, through that system's adapter."""
 
-from __future__ import annotations
-
 import random
 import re
 import sys

@@ -3,8 +3,6 @@
 Each public function runs in a greenlet until that greenlet is killed.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Fills a dkv cluster with a load test's records, and estimates in advance how much of its quota they will use."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections import Counter, deque

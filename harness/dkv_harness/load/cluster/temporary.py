@@ -3,8 +3,6 @@
 The cluster is deleted when this process exits, for whatever reason.
 """
 
-from __future__ import annotations
-
 import random
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Determines from the nodes' own request counters whether any client is using a cluster. No I/O."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """Reads the resource usage of nodes and other programs from the operating system and the nodes' ``/metrics``."""
 
-from __future__ import annotations
-
 import math
 import os
 import re

@@ -5,8 +5,6 @@ have lacked a CPU core. And without ``--dkv-rate``, the throughput mostly follow
 pauses.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from dkv.notation import counted

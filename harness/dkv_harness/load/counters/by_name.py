@@ -1,7 +1,5 @@
 """``LongestByName`` keeps the longest latency of each request name in each second, for the chart. Pure."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Counts the latencies of dkv's users by the node that answered. Pure."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any

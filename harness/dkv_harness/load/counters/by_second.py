@@ -1,7 +1,5 @@
 """``BySecond`` maps the seconds of a test to numbers, in a tenth of the memory of a dict. Pure."""
 
-from __future__ import annotations
-
 import math
 from array import array
 from collections.abc import Iterator, Mapping

@@ -5,8 +5,6 @@ clients. For a user with any other client, all that is known is how long it has 
 request.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 import time

@@ -7,8 +7,6 @@ requests first wait in buckets, grouped by their scheduled start time. A bucket 
 The work is done in steps of about a millisecond, so that the caller can let the load continue between steps.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence

@@ -3,8 +3,6 @@
 Unlike ordinary failures, these are not tolerated during an event such as an injected fault.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from dkv_harness.results import fleet_rows

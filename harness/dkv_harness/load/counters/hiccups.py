@@ -5,8 +5,6 @@ due meanwhile. A request that is still unanswered after that was delayed by the 
 counts in full.
 """
 
-from __future__ import annotations
-
 BEAT_S = 0.01
 STILL_S = 0.03
 """The load generator records a heartbeat every BEAT_S. A gap of more than STILL_S counts as a pause.

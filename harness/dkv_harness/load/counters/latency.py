@@ -4,8 +4,6 @@ Locust rounds latencies below 100 ms to whole milliseconds, which is too coarse 
 digits. Every request is counted, as in Locust's table, but the figures are about the measured interval.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Collection, Mapping, MutableMapping
 from enum import StrEnum

@@ -3,8 +3,6 @@
 A worker's ledger holds only what the worker has not yet reported to the master. Times are those of ``shared_clock``.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

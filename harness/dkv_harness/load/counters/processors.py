@@ -1,7 +1,5 @@
 """``Processors`` measures this process's CPU time, its time waiting for a core, and how busy all cores are."""
 
-from __future__ import annotations
-
 import time
 
 from dkv_harness.load.counters.window import Window

@@ -1,7 +1,5 @@
 """Builds the resource profile of one measurement window from its counters, and diagnoses its slow requests. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 

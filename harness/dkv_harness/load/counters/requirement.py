@@ -4,8 +4,6 @@ Each comparison, such as ``p99<20ms``, is called a *term*. A term applies either
 events, such as faults. Those events may be listed in ``--dkv-events`` or caused manually.
 """
 
-from __future__ import annotations
-
 import math
 import operator
 import re

@@ -4,8 +4,6 @@ Each counter is a sum with a weight: the seconds of all fsyncs and their number,
 mean of a period is the growth of the sum divided by that of the weight, as in a Prometheus query.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left
 from collections import defaultdict

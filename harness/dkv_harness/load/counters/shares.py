@@ -1,7 +1,5 @@
 """Counts the requests that each node answered in each second, to show how load is balanced during a test. Pure."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 

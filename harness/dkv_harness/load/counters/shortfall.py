@@ -3,8 +3,6 @@
 The same rule is applied before the test's events begin and at the test's end.
 """
 
-from __future__ import annotations
-
 from dkv_harness.load.counters.bottleneck import Cores
 from dkv_harness.load.counters.window import LIGHT, Window
 

@@ -7,8 +7,6 @@ In the second case, the latency to explain is a weighted median: slower requests
 single long stall can outweigh thousands of fast requests, as it does for the users.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """``StoppedUsers`` tells from Locust's number of running users how many have stopped by themselves. Pure."""
 
-from __future__ import annotations
-
 from collections import deque
 
 STOPPED_S_MIN = 1.5

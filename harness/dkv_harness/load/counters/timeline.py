@@ -3,8 +3,6 @@
 Times are those of ``shared_clock``.
 """
 
-from __future__ import annotations
-
 import zlib
 from array import array
 from collections import Counter, defaultdict

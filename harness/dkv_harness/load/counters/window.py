@@ -4,8 +4,6 @@ The period is the whole test, the time since a reset, or one step of ``--dkv-fin
 process that sends the requests. In an open loop (load at a given rate), each request has a scheduled time.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from typing import Any

@@ -4,8 +4,6 @@ Keys are judged one by one, and the clients never return to a key. So the histor
 consecutive keys, each of which can be judged alone. A batch is compressed once all its operations have ended.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterator
 

@@ -5,8 +5,6 @@ command explains: new leaders, membership changes and unresponsive nodes. For a 
 the polls are the only source.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -4,8 +4,6 @@ An event is a command such as ``kill leader``, from ``--dkv-events`` or given by
 extra clients record their operations for a linearizability check (``recorded_clients``).
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack

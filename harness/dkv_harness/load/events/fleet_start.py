@@ -3,8 +3,6 @@
 Each instance hears of each other's registration. So the start takes seconds with hundreds, and delays all changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from dkv_harness.load.counters.ledger import Users

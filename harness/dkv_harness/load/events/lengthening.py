@@ -3,8 +3,6 @@
 Otherwise most of a long outage would be in the row ``rest``, and the row of its event would understate it.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Evaluates the load in the quiet window, which is the baseline period before a test's first event. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from dkv_harness.experiment.event_driver import LEAD_S

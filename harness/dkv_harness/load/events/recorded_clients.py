@@ -5,8 +5,6 @@ load generator. That process works until its input ends, and then reads every ke
 reports how many keys it has read, and finally it sends one ``Judged``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

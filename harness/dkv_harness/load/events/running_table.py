@@ -5,8 +5,6 @@ finished therefore has only its stalls and failures, to which each refresh adds 
 computed once.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_right
 from collections import Counter, defaultdict

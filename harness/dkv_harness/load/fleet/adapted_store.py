@@ -5,8 +5,6 @@ watch that has ended. It does not move a watch away from an unresponsive node. I
 module's failover instead of the system's.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

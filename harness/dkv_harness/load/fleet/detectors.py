@@ -7,8 +7,6 @@ Revisions are compared only within one key, since a store with several Raft grou
 different keys.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import dataclass

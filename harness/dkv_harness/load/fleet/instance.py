@@ -3,8 +3,6 @@
 It keeps its registration key alive, watches the feature flags and its peers, and may compete for the leader lock.
 """
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Callable, Iterator
 from typing import Any

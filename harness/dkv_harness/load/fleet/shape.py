@@ -1,7 +1,5 @@
 """The ``Shape`` of one fleet: its sizes and times, its keys, and the values that its writer sets. Pure."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, fields
 from typing import Any, NamedTuple

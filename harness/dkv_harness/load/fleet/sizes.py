@@ -1,7 +1,5 @@
 """``Sizes`` follows the number of a test's fleet instances, which the Edit form of Locust's page can change. Pure."""
 
-from __future__ import annotations
-
 import msgspec
 
 from dkv_harness.results.load_record import Observed

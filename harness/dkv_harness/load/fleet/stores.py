@@ -1,7 +1,5 @@
 """``Store`` is what a fleet needs of the system under test. ``DkvStore`` provides it by dkv's Python client."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, suppress

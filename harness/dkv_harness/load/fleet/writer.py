@@ -4,8 +4,6 @@ It also registers instances that never renew their keys, as if they had died at 
 lets the holder of a lock die too, and registers new instances for the others to discover.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from functools import partial

@@ -3,8 +3,6 @@
 It also computes the current request rate, which such an edit or a ramp may change.
 """
 
-from __future__ import annotations
-
 from argparse import Namespace
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Defines the ``--dkv-…`` flags in Locust's parser, validates them, and turns them into a ``Plan``."""
 
-from __future__ import annotations
-
 import argparse
 import math
 from contextlib import suppress

@@ -3,8 +3,6 @@
 It covers values from flags, environment variables, configuration files and the web UI.
 """
 
-from __future__ import annotations
-
 from argparse import Namespace
 from functools import cache
 from typing import Any

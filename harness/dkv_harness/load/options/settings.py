@@ -1,7 +1,5 @@
 """Lists the settings that a test ran with. The command line does not tell them if a file or the page gave some."""
 
-from __future__ import annotations
-
 from argparse import Namespace
 from collections.abc import Mapping, Sequence
 

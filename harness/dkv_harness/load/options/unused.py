@@ -1,7 +1,5 @@
 """Finds the settings in a ``locust.conf`` that Locust skips without a message. Pure."""
 
-from __future__ import annotations
-
 import re
 from argparse import Namespace
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Decides which classes of Locust users run, and how many users, from class names, tags and ``--dkv-ramp``."""
 
-from __future__ import annotations
-
 from argparse import Namespace
 from collections.abc import Callable, Sequence
 from pathlib import PurePath

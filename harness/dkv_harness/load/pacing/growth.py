@@ -4,8 +4,6 @@ More users help if the cluster is slow. They do harm if the load generator lacks
 as much as several requests. The generator then falls further behind, which calls for yet more users.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 ADDS_PER_TICK = 4

@@ -7,8 +7,6 @@ A step that fails only narrowly or briefly is repeated once. Otherwise one accid
 the search to lower rates.
 """
 
-from __future__ import annotations
-
 import math
 import shlex
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Chooses the class of Locust user that sends the next request of an open loop (load at a fixed rate). Pure."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Mapping
 

@@ -4,8 +4,6 @@ A user sends one request at a time, so with a fixed number of users slow replies
 of the same classes as Locust's own, but Locust does not count them. They stay until the test ends.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import random

@@ -3,8 +3,6 @@
 It runs at the Locust master, or in the only process.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Mapping

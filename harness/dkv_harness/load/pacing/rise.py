@@ -4,8 +4,6 @@ With that flag, Locust itself resets its statistics after every change in the nu
 then discard everything that was measured at the peak.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

@@ -4,8 +4,6 @@ Invariant: before a step begins, its users are connected and all requests of ear
 exception is that the wait for this has timed out.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator, Sequence
 

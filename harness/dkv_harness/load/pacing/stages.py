@@ -1,7 +1,5 @@
 """Parses a ramp such as ``30s:100,2m:100,10s:0``, and computes its level (users or rate) at a given time. Pure."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ By Little's law, 600 requests per second that take 200 ms each keep 120 users bu
 demand, requests would queue while they connect, and the test would measure that queue.
 """
 
-from __future__ import annotations
-
 import time
 from argparse import Namespace
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Draws a test's ``Timeline`` as SVG, with load, resource use and faults on a shared time axis. Pure."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime

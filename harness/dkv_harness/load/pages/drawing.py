@@ -1,7 +1,5 @@
 """What the parts of a load test's charts share: the time axis, the colours, bars and texts in SVG. Pure."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from html import escape

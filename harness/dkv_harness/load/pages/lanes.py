@@ -1,7 +1,5 @@
 """Draws the states and faults of a test as lanes (chart rows): one for each node and one for the cluster. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Draws a test's events as one row of marks, with the numbers that they have in the table of events. Pure."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

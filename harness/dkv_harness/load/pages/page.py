@@ -1,7 +1,5 @@
 """Adds dkv's section to Locust's web UI and HTML reports: the headline, the verdict, the chart and the events."""
 
-from __future__ import annotations
-
 import json
 import os
 from base64 import b64encode

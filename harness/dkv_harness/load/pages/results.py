@@ -5,8 +5,6 @@ test has no rounds. So it is divided into equal periods ("stretches") of whole s
 it were a round.
 """
 
-from __future__ import annotations
-
 import math
 import os
 from argparse import Namespace

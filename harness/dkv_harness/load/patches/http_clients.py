@@ -3,8 +3,6 @@
 Locust itself has an event only for the end of a request.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial

@@ -5,8 +5,6 @@ remaining listeners. Each of dkv's listeners is wrapped by ``RAISED.guarded``. L
 order, so there the first listener is called last.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -4,8 +4,6 @@ Without the check, a patch could silently set an attribute that a newer version 
 test would then overlook errors and pass.
 """
 
-from __future__ import annotations
-
 import inspect
 import sys
 from collections.abc import Callable, Iterable, Iterator

@@ -4,8 +4,6 @@ Locust itself reports exceptions in tasks and, since version 2.47, in ``on_start
 in message listeners. It also misses those that do not derive from ``Exception``, such as ``gevent.Timeout``.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from functools import wraps

@@ -1,7 +1,5 @@
 """Patches and accessors for Locust's runners and statistics, for the needs that Locust's events do not cover."""
 
-from __future__ import annotations
-
 import inspect
 import math
 import sys

@@ -8,8 +8,6 @@ methods would create a reference cycle. A response that is dropped unread would 
 garbage collection.
 """
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Callable

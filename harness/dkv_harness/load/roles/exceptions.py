@@ -1,7 +1,5 @@
 """Turns the exceptions of a test's processes into reasons for its verdict."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``Keeper`` decides whether and where a test is saved, and collects the settings for its manifest."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress

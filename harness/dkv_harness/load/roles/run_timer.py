@@ -1,7 +1,5 @@
 """``RunTimer`` tells how much of ``--run-time`` a test has used."""
 
-from __future__ import annotations
-
 import math
 import time
 from argparse import Namespace

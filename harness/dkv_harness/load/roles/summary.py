@@ -1,7 +1,5 @@
 """Puts together the lines that dkv prints about a finished test, above its table of events."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from dkv.notation import counted

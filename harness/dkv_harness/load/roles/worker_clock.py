@@ -4,8 +4,6 @@ A worker's wall clock is not used. The master sends its time before a test, and 
 delay. The worker then corrects it by measuring round trips, as NTP does, and repeats that in case its clock drifts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from time import monotonic
 from typing import Any, NamedTuple

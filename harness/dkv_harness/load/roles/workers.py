@@ -3,8 +3,6 @@
 ``Workers`` runs at the master and represents the workers. ``Master`` runs at each worker and represents the master.
 """
 
-from __future__ import annotations
-
 import atexit
 import logging
 import math

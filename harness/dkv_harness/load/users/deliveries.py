@@ -1,7 +1,5 @@
 """Checks that a watch delivers one event for each write of a Locust user. The user's writes never overlap. Pure."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from dkv_harness.load.counters.guarantees import LATE, MISSED, REPEATED

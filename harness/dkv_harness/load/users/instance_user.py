@@ -3,8 +3,6 @@
 It does not derive from ``KvUser``, because the pacer must not add instances to keep a request rate.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from locust import User, constant

@@ -4,8 +4,6 @@ A dead node never causes an exception. The request is reported as a failure with
 until it is ready again. "At a given rate" means an open loop, in which ``Pacer`` decides when each user sends.
 """
 
-from __future__ import annotations
-
 import random
 import sys
 import time

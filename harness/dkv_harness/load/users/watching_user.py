@@ -3,8 +3,6 @@
 Because one user does both, both times come from the same clock.
 """
 
-from __future__ import annotations
-
 import time
 import uuid
 from itertools import count

@@ -1,7 +1,5 @@
 """Produces warnings about what a load test could not detect, and about results that the store did not cause. Pure."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 

@@ -4,8 +4,6 @@ These results do not affect the verdict. Each limit is checked against the event
 row has the needed value. Otherwise the value is computed from the individual requests.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence

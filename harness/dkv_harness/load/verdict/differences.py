@@ -7,8 +7,6 @@ Two related checks are in ``judging``, because they need the individual requests
 there was load during each event.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import Enum, auto
 from typing import NamedTuple

@@ -4,8 +4,6 @@ A limit may have been met only because too few requests tested it. Or it may hav
 was overloaded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from dkv_harness.load.counters.bottleneck import Cores

@@ -1,7 +1,5 @@
 """Formats a test's resource profile and the diagnosed cause of its latency, for the terminal and the report. Pure."""
 
-from __future__ import annotations
-
 from dkv_harness.load.verdict.screen import Line, Rank, lines
 from dkv_harness.results import causes, stalls_by_name, wording
 from dkv_harness.results.causes import Limiter, NodeProfile, Profile

@@ -1,7 +1,5 @@
 """Shortens the output of a passing test to one screen, by leaving out the least important lines. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import IntEnum, auto
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Finds the reasons for which a running test is already sure to fail, for Locust's page. Pure."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import replace

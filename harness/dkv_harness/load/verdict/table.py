@@ -3,8 +3,6 @@
 It adds the waits that no request's latency includes, such as the pauses in a streamed response.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Iterable, Sequence

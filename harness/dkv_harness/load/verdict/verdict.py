@@ -4,8 +4,6 @@ Only its ``reasons`` decide whether the test has failed. The terminal output, th
 saved files are all based on them.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 A rule's thresholds stand above it.
 """
 
-from __future__ import annotations
-
 from dkv.notation import counted
 from dkv_harness.results import wording
 from dkv_harness.results.causes import (

@@ -3,8 +3,6 @@
 A *delay* is the mean time of an fsync, or of a round trip between nodes. A rule's thresholds stand above it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from statistics import median_high
 

@@ -4,8 +4,6 @@ The rules explain ``SlowRequests``: those that missed the requirement, or else t
 compare that latency with means, and do not break single requests down, so "unclear" is a normal answer.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from dkv.notation import counted

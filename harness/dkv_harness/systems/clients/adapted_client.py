@@ -1,7 +1,5 @@
 """The client for any adapter. It chooses nodes, enforces timeouts, and classifies errors by their outcome."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from collections.abc import Awaitable, Callable, Sequence

@@ -6,8 +6,6 @@ A client changes a register only within one TTL of requesting the lock, during w
 slow client never causes a violation. A violation means that the system granted a lock to two clients at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """``TxnRegisters`` is the client of the txn workload for systems with an adapter. ``dkv_txn`` explains the workload."""
 
-from __future__ import annotations
-
 from dkv_harness.interfaces import Client, Mismatch, Version
 from dkv_harness.systems.adapter import Transaction, Transactor
 from dkv_harness.systems.clients.adapted_client import plain

@@ -4,8 +4,6 @@ Each new watcher begins at the next node. When a watch ends or falls silent, it 
 revision received. Nothing is filtered here, so the checker sees any change that a system repeats or skips.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence

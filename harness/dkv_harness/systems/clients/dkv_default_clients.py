@@ -7,8 +7,6 @@ A shared client with the default timeout exercises more features. It pipelines r
 asks a second node, and resends a write to a new leader. The history must be linearizable with those features too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Awaitable, Callable, Sequence

@@ -1,7 +1,5 @@
 """The client of the workload ``incr``."""
 
-from __future__ import annotations
-
 from dkv_harness.systems.clients.dkv_client import DkvClient
 
 

@@ -9,8 +9,6 @@ The pause is short, so this would miss many overlaps. ``dkv_harness.checker.leas
 lease periods which dkv has granted do not overlap.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

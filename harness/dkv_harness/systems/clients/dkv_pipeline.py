@@ -3,8 +3,6 @@
 It either writes a pipeline of raw HTTP requests to one connection, or makes calls through one shared ``AsyncClient``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

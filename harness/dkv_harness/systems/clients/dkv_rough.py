@@ -3,8 +3,6 @@
 A rough caller uses raw HTTP on every route that offers the operation, and deliberately stalls or breaks connections.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

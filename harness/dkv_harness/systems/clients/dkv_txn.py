@@ -8,8 +8,6 @@ It then returns them joined, which is a value that was never written. So the tes
 detect broken transactions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from itertools import count
 from typing import Any, TypeVar

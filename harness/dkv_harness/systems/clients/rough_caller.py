@@ -5,8 +5,6 @@ It takes each reply at face value. So it records a request as not applied if eve
 violation.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

@@ -5,8 +5,6 @@ stall, close or reset the connection at any byte. ``draw_script`` makes all thes
 ``Conversation`` carries them out.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import socket

@@ -1,7 +1,5 @@
 """``AdaptedSystem`` runs a cluster of real processes as an ``Adapter`` describes it."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

@@ -4,8 +4,6 @@ The other subcommands work on it too. It queries each node through the adapter t
 names. The nodes have their system's default settings, and run on loopback, where their links cannot be cut.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import subprocess

@@ -6,8 +6,6 @@ Invariant: the thread that calls ``_launch`` must outlive the system. When that 
 supervisor, and with it every node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

@@ -3,8 +3,6 @@
 It controls the nodes through ``dkv_harness.cluster``, and its clients are dkv's public ones.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import subprocess

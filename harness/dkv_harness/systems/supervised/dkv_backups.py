@@ -1,7 +1,5 @@
 """Takes dkv backups from one node, and reads them by restoring each into a new cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import Awaitable, Callable, Mapping

@@ -1,7 +1,5 @@
 """A ``Caller`` sends single HTTP requests to chosen nodes. It never retries, so that every answer can be checked."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

@@ -3,8 +3,6 @@
 Conditions and bounds are chosen at or next to the true values, where bugs are most likely to show.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Iterator, Sequence

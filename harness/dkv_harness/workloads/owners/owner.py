@@ -3,8 +3,6 @@
 While it writes, it also reads, waits for and watches its keys, and resends old writes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine

@@ -4,8 +4,6 @@ Those clients run alongside the chaos run's ordinary clients. If the machine is 
 slow down.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from dkv_harness.runtime.awake_clock import steady_s

@@ -1,7 +1,5 @@
 """A ``Reader`` gets, scans, counts and awaits an owner's keys at every read level, while the owner writes them."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple

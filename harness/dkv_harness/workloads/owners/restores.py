@@ -1,7 +1,5 @@
 """Checks that a cluster which was restored from a backup has what the manual promises for such a cluster."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 

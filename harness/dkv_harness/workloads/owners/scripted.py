@@ -1,7 +1,5 @@
 """``Scripted`` is the base of the workloads that check promises in sessions: ``Owners`` and ``Services``."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import math

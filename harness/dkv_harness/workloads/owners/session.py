@@ -1,7 +1,5 @@
 """A ``Session`` sends the requests of one owner or script, and keeps the last ones for a violation's report."""
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Callable, Iterator

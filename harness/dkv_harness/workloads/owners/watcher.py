@@ -3,8 +3,6 @@
 It deliberately reads slowly at times, and reconnects after a random event at a random node.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Converts an owner's writes to HTTP requests, in any form that the manual allows, and parses replies into answers."""
 
-from __future__ import annotations
-
 import json
 import math
 import random

@@ -3,8 +3,6 @@
 Later it resends some of them, to check that they are not applied twice.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from typing import NamedTuple

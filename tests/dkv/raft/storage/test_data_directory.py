@@ -3,8 +3,6 @@
 What needs another user's files is tried with real processes: ``tests/system/nodes/test_node``.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A new directory begins with the journal, and an old log in SQLite is converted whole or not at all."""
 
-from __future__ import annotations
-
 import logging
 import random
 import sqlite3

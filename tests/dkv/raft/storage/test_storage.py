@@ -3,8 +3,6 @@
 Crashes and full disks with real processes: ``test_storage_crashes``.
 """
 
-from __future__ import annotations
-
 import logging
 import shutil
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Real peers take every load that the benchmark has for them, and their own counters agree."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from pathlib import Path

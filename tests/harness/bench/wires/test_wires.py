@@ -1,7 +1,5 @@
 """Each wire tells every answer once, with the time of its own request, however the bytes are cut."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterator
 from typing import Any

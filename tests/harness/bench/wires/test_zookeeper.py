@@ -1,7 +1,5 @@
 """Bytes of ZooKeeper's protocol."""
 
-from __future__ import annotations
-
 import struct
 
 import pytest

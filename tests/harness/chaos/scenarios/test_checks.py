@@ -1,7 +1,5 @@
 """What the scenarios count as wrong."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Who dies, and who is silent before and after."""
 
-from __future__ import annotations
-
 import pytest
 from dkv_harness.chaos.sweep.crash import assign_roles
 from dkv_harness.chaos.sweep.findings import Crash

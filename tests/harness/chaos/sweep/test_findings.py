@@ -1,7 +1,5 @@
 """Crashes become checks, rows and the one that is to blame."""
 
-from __future__ import annotations
-
 import pytest
 from dkv_harness.chaos.sweep.findings import (
     BACK,

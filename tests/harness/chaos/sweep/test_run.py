@@ -1,7 +1,5 @@
 """Whole sweeps of the fake system, in virtual time: what is well is valid, what is not is found, and by which crash."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from pathlib import Path

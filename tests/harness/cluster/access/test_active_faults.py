@@ -1,7 +1,5 @@
 """Under which names the active faults are shown, and which states of a clock count as faults."""
 
-from __future__ import annotations
-
 import pytest
 from dkv_harness.cluster.access.active_faults import settings_of, typed_names
 from dkv_harness.cluster.access.links import Broken

@@ -1,7 +1,5 @@
 """The blocking HTTP client: whole replies or none, and connections that are kept."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor

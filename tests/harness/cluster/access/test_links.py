@@ -1,7 +1,5 @@
 """Which links a partition cuts, what each node is told of them, and that it can be read back."""
 
-from __future__ import annotations
-
 import pytest
 from dkv_harness.cluster.access import links
 from dkv_harness.cluster.access.links import Broken

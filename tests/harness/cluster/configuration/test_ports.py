@@ -1,7 +1,5 @@
 """Blocks of ports, and that a port that is held stays usable for its node and for nobody else."""
 
-from __future__ import annotations
-
 import errno
 import itertools
 import socket

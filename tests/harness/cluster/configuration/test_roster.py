@@ -1,7 +1,5 @@
 """Who is in the cluster, by which name, and that its file says so."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The lock that says whether a cluster runs, and what ``clean`` may delete."""
 
-from __future__ import annotations
-
 import base64
 import os
 import stat

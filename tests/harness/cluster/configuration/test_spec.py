@@ -1,7 +1,5 @@
 """An option of a cluster is declared once, and reaches every command, file and refusal from there."""
 
-from __future__ import annotations
-
 import json
 import math
 from dataclasses import replace

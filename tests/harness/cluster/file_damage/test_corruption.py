@@ -1,7 +1,5 @@
 """The verb ``corrupt`` on a cluster that is down, and how a damaged node that waits is shown."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from pathlib import Path

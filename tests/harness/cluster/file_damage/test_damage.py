@@ -1,7 +1,5 @@
 """The choice of a damage, what it does to real files, and what the events of a node's output come to."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """A flood goes on through refusals and faults, tells what it got done, and ends with ``heal`` or its starter."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -1,7 +1,5 @@
 """Other builds of dkv: found in what people have, told apart, and never taken for this installation."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """A child gets its job, answers, and ends: when it is told to, when it is late, and when its parent dies."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

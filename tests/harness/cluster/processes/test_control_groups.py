@@ -1,7 +1,5 @@
 """Reading the CPU quota of a process's control groups."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The command lines with which the supervisor starts nodes, and the supervisor's end."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

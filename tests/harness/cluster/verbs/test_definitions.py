@@ -1,7 +1,5 @@
 """Every interface has every definition, and the definitions keep what version 0.13 did."""
 
-from __future__ import annotations
-
 import random
 import re
 import shlex

@@ -1,7 +1,5 @@
 """The verbs that break links, against fake nodes with fake fault ports."""
 
-from __future__ import annotations
-
 import random
 import time
 from concurrent.futures import ThreadPoolExecutor

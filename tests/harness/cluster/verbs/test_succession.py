@@ -1,7 +1,5 @@
 """What a command says of the leader that it took away, from tables of surveys."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

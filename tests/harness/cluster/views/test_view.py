@@ -1,7 +1,5 @@
 """The table, on terminals of several widths and on paper."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -4,8 +4,6 @@ Each thread has a folder of its own on both sides, so its results do not depend 
 it replaces and reads one file that all threads share, which must always be there and whole.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import fcntl

@@ -1,7 +1,5 @@
 """Real programs on a mounted disk; what is left of it after a kill; what is told where it cannot be had."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

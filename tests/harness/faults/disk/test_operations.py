@@ -1,7 +1,5 @@
 """The disk's operations on a real folder, called as the FUSE session calls them."""
 
-from __future__ import annotations
-
 import errno
 import os
 import random

@@ -1,7 +1,5 @@
 """What a flush keeps and a power loss takes, as tables and as properties of seeded histories."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Fake fault ports: what nodes are told, without nodes."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Iterator

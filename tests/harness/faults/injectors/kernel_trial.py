@@ -1,7 +1,5 @@
 """What the kernel's network does to real sockets: run as a program, it goes into a namespace and prints what it saw."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

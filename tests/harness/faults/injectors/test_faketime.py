@@ -1,7 +1,5 @@
 """Clocks of programs without hooks: the offsets, and what a real process reads."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import sys

@@ -1,7 +1,5 @@
 """The fault ports' client, and the network that is made of them."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

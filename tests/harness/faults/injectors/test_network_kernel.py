@@ -1,7 +1,5 @@
 """The kernel's network on this machine; where it cannot be had, its substitute and the reason."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

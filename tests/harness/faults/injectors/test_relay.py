@@ -1,7 +1,5 @@
 """What a shaped line does to packets."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Plans: the same seed gives the same bytes, a majority is never away for long, everything is healed at the end."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import re

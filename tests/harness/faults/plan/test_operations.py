@@ -1,7 +1,5 @@
 """What clients do: the rate that was asked for, few operations and few clients a key, unique values."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter, defaultdict
 

@@ -1,7 +1,5 @@
 """Smaller plans keep what they keep as it was."""
 
-from __future__ import annotations
-
 from dkv_harness.faults.catalog import chosen
 from dkv_harness.faults.plan.drawing import draw
 from dkv_harness.faults.plan.plan import Pair, clients_of, described, until, with_clients, with_durations, with_faults

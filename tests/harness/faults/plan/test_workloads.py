@@ -1,7 +1,5 @@
 """What follows from the records of the workloads."""
 
-from __future__ import annotations
-
 import pytest
 from click.testing import CliRunner
 from dkv_harness.checker import counts, pipelines, watches

@@ -1,7 +1,5 @@
 """What each error of a client means: it certainly did not happen, it was refused by what was seen, or nobody knows."""
 
-from __future__ import annotations
-
 from unittest.mock import AsyncMock
 
 import pytest

@@ -1,7 +1,5 @@
 """Watches and locks of adapters: what their workloads find, and etcd's own."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import aclosing, closing
 from pathlib import Path

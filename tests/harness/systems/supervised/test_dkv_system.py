@@ -1,7 +1,5 @@
 """dkv as a system under test: three real nodes, from nothing to nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Awaitable, Callable, Mapping

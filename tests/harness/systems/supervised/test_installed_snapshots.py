@@ -1,7 +1,5 @@
 """The testbed counts installed snapshots by the line that a node logs for each."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 from unittest.mock import MagicMock

@@ -1,7 +1,5 @@
 """Sessions whose requests go to a function instead of a cluster."""
 
-from __future__ import annotations
-
 import itertools
 import math
 import random

@@ -1,7 +1,5 @@
 """What a caller makes of the bytes that a node sends."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from unittest.mock import AsyncMock, Mock

@@ -1,7 +1,5 @@
 """What owners and scripts make of refusals, doubt and slowness."""
 
-from __future__ import annotations
-
 import math
 from contextlib import nullcontext
 from dataclasses import replace

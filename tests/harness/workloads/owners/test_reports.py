@@ -1,7 +1,5 @@
 """Which operations an owner's violation shows."""
 
-from __future__ import annotations
-
 from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest

@@ -3,8 +3,6 @@
 A *use* is a route, or a route and one of its parameters. Those of owners and scripts are taken from their requests.
 """
 
-from __future__ import annotations
-
 import re
 from itertools import islice
 from unittest.mock import MagicMock

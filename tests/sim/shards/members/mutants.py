@@ -3,8 +3,6 @@
 The bugs are two that dkv 0.13 had, and the zoo's set ``reported``.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import itertools

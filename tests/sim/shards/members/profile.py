@@ -1,7 +1,5 @@
 """What a seed decides about a world with joins and leaves."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

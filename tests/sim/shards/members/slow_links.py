@@ -1,7 +1,5 @@
 """A world whose nodes run the product's ``SlowLeader``, and whose uplinks can have a limited bandwidth."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict, deque
 from collections.abc import Awaitable, Callable, Sequence
 from types import SimpleNamespace

@@ -5,8 +5,6 @@ runs more commands while the other faults stay. Then another majority must serve
 In the end all is healed, and some of the worlds with a cluster size have all their hosts replaced.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Collection
 from functools import partial

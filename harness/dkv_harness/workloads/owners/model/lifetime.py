@@ -12,8 +12,6 @@ Weaker reads are not counted. A leader that cannot commit may still serve them, 
 a key.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """A ``Note`` records one operation of a model-based test. ``shown`` selects the notes for a violation's report."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -2,8 +2,6 @@
 HTTP route.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from reprlib import Repr
 from typing import Literal

@@ -10,8 +10,6 @@ For example, a batch changes both a and b from 1 to 2, which leads from state 7 
 A set of states is stored as a bit mask, because a stale scan can involve thousands of keys and thousands of states.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Collection

@@ -10,8 +10,6 @@ An expiry does not create a state, since its exact moment is unknown. Instead, t
 bounds when it expires.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_right
 from collections.abc import Callable, Iterator

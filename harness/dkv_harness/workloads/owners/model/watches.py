@@ -7,8 +7,6 @@ So they are checked indirectly. The answer to each write says whether the key ex
 arrives, the mirror must agree.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict, deque
 
 from dkv_harness.workloads.owners.model.operations import Change

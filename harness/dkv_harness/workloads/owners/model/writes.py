@@ -4,8 +4,6 @@ Two things cannot be predicted: the new revision, and whether a key near the end
 are taken from the real answer, and are only checked to be within the allowed bounds.
 """
 
-from __future__ import annotations
-
 import operator
 import re
 from collections.abc import Callable, Mapping, Sequence

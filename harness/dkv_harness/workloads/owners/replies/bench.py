@@ -1,7 +1,5 @@
 """A ``Bench`` runs one trial. It fails the reply, and gives the program its client, a rival, and the common judges."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Sequence

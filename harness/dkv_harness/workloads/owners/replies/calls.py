@@ -1,7 +1,5 @@
 """The programs that make plain calls: writes, a counter, a scan, waits, and callers that share a client."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial

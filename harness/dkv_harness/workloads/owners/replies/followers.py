@@ -1,7 +1,5 @@
 """The programs that follow keys, which the rival changes in batches: a watch, and a mirror."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, AsyncExitStack

@@ -1,7 +1,5 @@
 """The programs that hold something with a TTL: a lock, an election, and an ephemeral key."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """The rules that the programs' results must follow. Each returns its objection, or "" if it has none. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from itertools import pairwise
 

@@ -1,7 +1,5 @@
 """The table of programs. Together they make each promise of the clients' manual that a reply can affect."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 

@@ -1,7 +1,5 @@
 """``Pulse`` notices when the testbed's own process runs too slowly for a judge to trust what it sees."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -1,7 +1,5 @@
 """A ``Trial`` is one run of a program by one client, in which one reply fails in one way. No I/O."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from dataclasses import dataclass, replace

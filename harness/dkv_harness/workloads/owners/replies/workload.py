@@ -1,7 +1,5 @@
 """``Replies`` counts the replies of each program, runs the trials side by side, and reports the result as one check."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections import Counter

@@ -3,8 +3,6 @@
 Each script chooses at random which of the two clients acts, and which one observes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from functools import partial

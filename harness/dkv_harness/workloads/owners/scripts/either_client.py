@@ -1,7 +1,5 @@
 """``EitherClient`` lets one script drive dkv's blocking ``Client`` and its ``AsyncClient``."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor

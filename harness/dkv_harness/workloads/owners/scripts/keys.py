@@ -3,8 +3,6 @@
 That test has at most one write in progress, and knows a write's revision only if the reply includes it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 

@@ -1,7 +1,5 @@
 """Scripts for locks over HTTP: the queue, renewals and expiry, and revocation."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Any

@@ -4,8 +4,6 @@ During faults a lost lock proves nothing, so this script runs in the healed clus
 the client keeps writing meanwhile, and a loss counts only if all those writes were fast.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from dkv_harness.workloads.owners.model.promises import Promise

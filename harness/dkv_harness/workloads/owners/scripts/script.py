@@ -4,8 +4,6 @@ A script has no model of the store. It ends as ``Inconclusive`` at the first unk
 slow for the TTLs on which it relies.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence

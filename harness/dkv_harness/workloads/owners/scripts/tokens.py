@@ -1,7 +1,5 @@
 """Scripts for access tokens, which need a cluster that asks for them."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from contextlib import aclosing, suppress

@@ -1,7 +1,5 @@
 """A test script for writes that span several Raft groups. The groups apply such a write at different times."""
 
-from __future__ import annotations
-
 import asyncio
 
 from dkv_harness.workloads.owners.model.promises import Promise

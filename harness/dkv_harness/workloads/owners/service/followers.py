@@ -1,7 +1,5 @@
 """``Followers`` are a service's watch and mirror, with the tasks that write their keys and check what they show."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Coroutine

@@ -5,8 +5,6 @@ that the client had all that it needed. One slow or failed round resets the coun
 inconclusive.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from dkv_harness.workloads.owners.model.promises import ServicePromise

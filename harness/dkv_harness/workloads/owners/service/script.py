@@ -4,8 +4,6 @@ Its links get each fault of an application's links, in a seeded order. The last 
 another client takes over the lock and the election. Then the links are healed, and the service must recover.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import re

@@ -4,8 +4,6 @@ One transaction leads from each numbered *step* to the next. It changes a value,
 state names its step, and no mixture of two states is itself a state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 

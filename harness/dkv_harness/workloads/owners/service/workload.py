@@ -1,7 +1,5 @@
 """``Services`` runs the script of a service for both Python clients at once, and reports the result as one check."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Which reads fit an owner's timeline."""
 
-from __future__ import annotations
-
 import math
 from itertools import accumulate
 

@@ -1,7 +1,5 @@
 """Which streams of events tell an owner's changes."""
 
-from __future__ import annotations
-
 import pytest
 from dkv_harness.workloads.owners.model.operations import Answer, Change, Command, DeletePrefix
 from dkv_harness.workloads.owners.model.promises import Promise

@@ -1,7 +1,5 @@
 """Which answers to a write the model accepts, and which promise it names for the others."""
 
-from __future__ import annotations
-
 import pytest
 from dkv_harness.workloads.owners.model.operations import Answer, Batch, Command, Comparison, DeletePrefix, Result, Txn
 from dkv_harness.workloads.owners.model.promises import Promise, Tally

@@ -1,7 +1,5 @@
 """Builds an owner's timeline from short steps. Step n is sent at n s, answered at n + 0.5 s, and has revision 10 n."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 
