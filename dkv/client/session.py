@@ -11,7 +11,7 @@ import math
 from collections.abc import Callable, Iterable, Sequence
 from copy import copy
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
@@ -42,7 +42,6 @@ from dkv.slots import HOME, slot_of
 if TYPE_CHECKING:
     import random
 
-T = TypeVar("T")
 
 PROCESSES_MAX = 1_000_000
 """The range of the Jepsen process numbers that clients in one OS process can use in a recorded history.
@@ -262,7 +261,7 @@ class Session:
         """Return a call's own timeout, or else the session's. Raises ``BadArgument``."""
         return self.timeout_s if timeout_s is None else arguments.timeout("timeout", timeout_s)
 
-    def operation(self, call: Call[T], only: str | None, deadline: float) -> Operation[T]:
+    def operation[T](self, call: Call[T], only: str | None, deadline: float) -> Operation[T]:
         """Create the state machine that runs ``call``. If the address ``only`` is given, no other node is asked."""
         node = None if only is None else parse_address(only)
         if self._owner_probes is not None:
@@ -375,7 +374,7 @@ class Session:
         if index > self.index:
             self.index = index
 
-    def _up_to_date(self, call: Call[T]) -> Call[T]:
+    def _up_to_date[T](self, call: Call[T]) -> Call[T]:
         if not self._read_your_writes or not self.index:
             return call
         headers = {**call.request.headers, "X-DKV-Min-Index": str(self.index)}

@@ -7,12 +7,10 @@ deadline.
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from dkv.errors import LeadershipLost
 from dkv.raft.contracts import GroupId
-
-T = TypeVar("T")
 
 CHECK_S: Final = 0.01
 """How often the leaders are looked up while any request waits. One timer serves all requests."""
@@ -67,7 +65,7 @@ class LeaderChanges:
         waiting.add(wait)
         return wait
 
-    async def while_leading(self, group: GroupId, leader: str, answer: Awaitable[T]) -> T:
+    async def while_leading[T](self, group: GroupId, leader: str, answer: Awaitable[T]) -> T:
         """Await ``answer``. If ``leader`` is replaced first, cancel it and raise ``LeadershipLost``."""
         try:
             async with asyncio.timeout(None) as timeout:

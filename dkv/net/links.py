@@ -17,7 +17,7 @@ import struct
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
-from typing import Any, Protocol, TypeVar, cast
+from typing import Any, Protocol, cast
 
 from dkv.net.frames import LINK_GROUP, Frame, FrameDecoder, FrameError, encode, head_in
 from dkv.net.handshake import Acceptor, Dialler, HandshakeRefused, Refusal
@@ -59,18 +59,15 @@ _KEEPALIVE = {"idle_s": 5, "interval_s": 1, "probes": 3}
 """TCP keepalive, by which the kernel detects a vanished machine within 8 s even if this end sends nothing."""
 
 
-L_contra = TypeVar("L_contra", bound="Link", contravariant=True)
-
-
-class Owner(Protocol[L_contra]):
+class Owner[L: Link](Protocol):
     """The object that manages links. It is told when each is connected, authenticated and lost.
 
     Each call comes at most once per link, in that order, and from the event loop.
     """
 
-    def link_made(self, link: L_contra) -> None: ...
-    def link_up(self, link: L_contra) -> None: ...
-    def link_lost(self, link: L_contra) -> None: ...
+    def link_made(self, link: L) -> None: ...
+    def link_up(self, link: L) -> None: ...
+    def link_lost(self, link: L) -> None: ...
 
 
 class Link(asyncio.Protocol):

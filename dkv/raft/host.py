@@ -31,7 +31,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from enum import StrEnum
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from dkv.errors import DkvError, ShuttingDown
 from dkv.faults.points import Hit, pass_by
@@ -64,7 +64,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 INBOX_BYTES_MAX = 64 * 1024 * 1024
 """The maximum total size of the received frames that wait for the next iteration of the Raft loop.
@@ -487,7 +486,7 @@ class Host:
         for channel in self.channels.values():
             channel.lost(node)
 
-    def background(
+    def background[T](
         self, work: Callable[[], T], done: Callable[[T | Exception], None], group: GroupId = ALL_GROUPS
     ) -> None:
         """Run ``work`` in a thread. ``done`` gets its result or exception at the start of a later Raft loop iteration.

@@ -7,7 +7,7 @@ groups to nodes. All of ``sharding`` reaches other groups through ``Routing``.
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from dkv.cluster.leader_changes import LeaderChanges
 from dkv.directory import Directory, name_in
@@ -33,8 +33,6 @@ LEADER_WAIT_S: Final = 1.5
 """How long a request waits for a group without a leader. This is longer than an election takes."""
 ATTEMPT_S: Final = 1.0
 """The timeout of one attempt of a request that may be retried. It detects a lost frame or a paused node."""
-
-T = TypeVar("T")
 
 
 class GroupRequest(Request, frozen=True):
@@ -212,7 +210,7 @@ class Routing:
         leader = self.leader(group) if group in self.table.groups else None
         return None if leader is None else name_in(leader)
 
-    async def ask(
+    async def ask[T](
         self, request: GroupRequest, answer: type[T], deadline: float, *, repeats: bool = False, nearby: bool = False
     ) -> T:
         """Send a request to its group's leader, and return the answer. With ``nearby``, try this node's replica first.

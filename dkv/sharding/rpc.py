@@ -16,7 +16,7 @@ import logging
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Sequence
 from functools import cache
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 import msgspec
 
@@ -76,10 +76,6 @@ class Hello(Request, frozen=True):
 
     Any incarnation of the node may serve it.
     """
-
-
-R = TypeVar("R", bound=Request)
-T = TypeVar("T")
 
 
 class _Failure(msgspec.Struct, array_like=True, gc=False):
@@ -173,7 +169,7 @@ class Rpc:
         """Called when a link to or from a node has ended."""
         self.serve(Hello, _nothing)
 
-    def serve(self, kind: type[R], handler: Callable[[R, float], Awaitable[Any]]) -> None:
+    def serve[R: Request](self, kind: type[R], handler: Callable[[R, float], Awaitable[Any]]) -> None:
         """Register the handler of a kind of request. ``handler(request, deadline)`` answers, or raises a
         ``DkvError``.
         """
@@ -188,7 +184,9 @@ class Rpc:
         senders, self._senders = self._senders, set()
         return senders
 
-    async def ask(self, node: NodeId, request: Request, answer: type[T], deadline: float, serve_s: float = NEVER) -> T:
+    async def ask[T](
+        self, node: NodeId, request: Request, answer: type[T], deadline: float, serve_s: float = NEVER
+    ) -> T:
         """Send a request to ``node``, which may be this one, and return the answer, decoded as the type ``answer``.
 
         A remote node may spend at most ``serve_s`` on the request. The remaining time until ``deadline`` is for the
@@ -203,7 +201,7 @@ class Rpc:
             raise _out_of_reach(node)
         return await self._exchange(node, self._lives[node], request, answer, deadline, serve_s)
 
-    async def ask_for_bulk(
+    async def ask_for_bulk[T](
         self, node: NodeId, request: Request, answer: type[T], timeout_s: float, deadline: float = NEVER
     ) -> T:
         """Like ``ask``, for a large answer: keep waiting after ``timeout_s`` while the answer may be crossing a slow
@@ -245,7 +243,7 @@ class Rpc:
         except DkvError as error:  # An error answer also carries the life, which is all that is needed.
             log.debug("%s did not answer the RPC handshake: %s", node, error)
 
-    async def _exchange(
+    async def _exchange[T](
         self, node: NodeId, life: int | None, request: Request, answer: type[T], deadline: float, serve_s: float = NEVER
     ) -> T:
         if not self._links.is_up(node):

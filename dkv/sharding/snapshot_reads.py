@@ -13,7 +13,7 @@ depended on these expiries.
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from itertools import count
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -39,8 +39,6 @@ FOLLOWER_WAIT_S: Final = 0.05
 """How long a read waits at a follower for locked keys. It then goes to the leader, whose queue serves waiting requests
 fairly.
 """
-
-T = TypeVar("T")
 
 
 class Span(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -143,7 +141,7 @@ class SnapshotReads:
             keys[owners[slot_of(key)]].append(key)
         return {group: Span(each) for group, each in keys.items()}
 
-    async def take(
+    async def take[T](
         self, span: Span, collect: Callable[[dict[GroupId, Span]], Awaitable[T]], level: Level, deadline: float
     ) -> T:
         """Perform a read of several Raft groups, retrying until it has seen all of them at one moment.
@@ -185,7 +183,7 @@ class SnapshotReads:
             if not (all(is_same for is_same, _ in answers) or all(is_held for _, is_held in answers)):
                 raise elsewhere()
 
-    async def ask_all(
+    async def ask_all[T](
         self, requests: Sequence[GroupRequest], answer: type[T], deadline: float
     ) -> dict[GroupId, T | DkvError]:
         """Send the requests to their Raft groups concurrently, and return each group's answer or error.

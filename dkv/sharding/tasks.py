@@ -3,12 +3,10 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from dkv.errors import DkvError, Outcome, ShuttingDown
 from dkv.raft.contracts import Ticket
-
-T = TypeVar("T")
 
 
 class Tasks:
@@ -22,7 +20,7 @@ class Tasks:
         self._running: dict[asyncio.Task[Any], Ticket | None] = {}
         self._is_closed = False
 
-    def spawn(self, work: Coroutine[Any, Any, T], ticket: Ticket | None = None) -> asyncio.Task[T]:
+    def spawn[T](self, work: Coroutine[Any, Any, T], ticket: Ticket | None = None) -> asyncio.Task[T]:
         """Run ``work`` in a task. Its result or its ``DkvError`` goes to the callback ``ticket``, if there is one."""
         task = asyncio.get_running_loop().create_task(work)
         self._running[task] = ticket

@@ -6,7 +6,7 @@ snapshot (a read view), so the count reflects a single state.
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from dkv.errors import Outcome, Timeout
 from dkv.kv.state_machine import KeyValue
@@ -26,8 +26,6 @@ A write needs several iterations of the event loop. Without the pause, each of t
 a page.
 """
 
-T = TypeVar("T")
-
 
 class LongCounts:
     """Runs one node's key counts that must examine more than a page of keys."""
@@ -35,7 +33,7 @@ class LongCounts:
     def __init__(self) -> None:
         self._places = asyncio.Semaphore(AT_ONCE_MAX)
 
-    async def count(
+    async def count[T](
         self, prefix: str, readable: Callable[[], Awaitable[tuple[KeyValue, T]]], timeout_s: float
     ) -> tuple[int, T]:
         """Return the number of keys with ``prefix``, and the version of the state that has them. Raises ``Timeout``.

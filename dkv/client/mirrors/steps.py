@@ -1,12 +1,10 @@
 """The steps that a mirror's state machine asks of its thread or task. A step ends with a result or a ``DkvError``."""
 
 from collections.abc import Generator
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from dkv.client.requests.calls import Call
 from dkv.client.watches.watching import MirrorTerms
-
-T = TypeVar("T")
 
 
 class Ask(NamedTuple):
@@ -37,4 +35,4 @@ class ChangeClient:
 
 
 Step = Ask | OpenWatch | ReadWatch | Pause | ChangeClient
-Steps = Generator[Step, Any, T]
+type Steps[T] = Generator[Step, Any, T]

@@ -11,7 +11,7 @@ from base64 import b64decode
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import urlencode
 
 import msgspec
@@ -22,8 +22,6 @@ from dkv.client.requests.calls import LEADER_LEVELS, Call, Kind
 from dkv.client.requests.protocol import Garbage, Reply, Request, parser
 from dkv.client.requests.steps import Done
 from dkv.errors import BadArgument
-
-T = TypeVar("T")
 
 PAGE_KEYS_MAX = 1000
 """The most keys that a node returns at once."""
@@ -248,7 +246,7 @@ class OpenScans:
         return [paging for paging in ended if paging.holds_state]
 
 
-class Scan(Iterator[T]):
+class Scan[T](Iterator[T]):
     """The iterator that ``Client.scan`` returns. Threads may share it, and then each item goes to one of them.
 
     After an interruption, such as Ctrl-C, it goes on from its last item.
@@ -293,7 +291,7 @@ class Scan(Iterator[T]):
         self._fetched.clear()
 
 
-class AsyncScan(AsyncIterator[T]):
+class AsyncScan[T](AsyncIterator[T]):
     """The iterator that ``AsyncClient.scan`` returns. Tasks may share it, and then each item goes to one of them."""
 
     def __init__(self, paging: Paging[T], fetch: Callable[[Paging[Any]], Awaitable[Done[Page]]]) -> None:

@@ -2,14 +2,11 @@
 
 import math
 from enum import StrEnum
-from typing import TypeVar
 
 import msgspec
 
 from dkv.client.requests.protocol import Reply, Request
 from dkv.errors import DkvError
-
-T = TypeVar("T")
 
 CONNECT_TIMEOUT_S = 1.0
 """The timeout for opening a connection.
@@ -133,7 +130,7 @@ class Raise(msgspec.Struct, frozen=True):
     error: DkvError
 
 
-Step = Send | Wait | Done[T] | Raise
+type Step[T] = Send | Wait | Done[T] | Raise
 
 Event = Reply | Failed | None
 """The outcome of the last step; None after a ``Wait``."""

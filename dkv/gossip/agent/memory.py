@@ -13,7 +13,7 @@ import asyncio
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from dkv.errors import StartupError
 from dkv.gossip.serf.events import MemberEvent
@@ -35,9 +35,6 @@ READ_BYTES_MAX: Final = 16 * 1024 * 1024
 
 For comparison, a compacted snapshot of 16,384 members takes 2 MB.
 """
-
-
-T = TypeVar("T")
 
 
 class Memory:
@@ -191,6 +188,6 @@ class Memory:
         if file is not None:
             file.close()
 
-    async def _in_thread(self, call: Callable[[], T]) -> T:
+    async def _in_thread[T](self, call: Callable[[], T]) -> T:
         # Shielded, so that a file operation is completed even if the calling task is cancelled.
         return await asyncio.shield(asyncio.get_running_loop().run_in_executor(self._thread, call))

@@ -11,7 +11,7 @@ when the struct is complete.
 
 import struct
 from collections.abc import Generator
-from typing import Final, TypeVar
+from typing import Final
 
 from dkv.gossip.wire import messages, msgpack, push_pull
 from dkv.gossip.wire.encryption import SEALED_OVERHEAD_BYTES
@@ -48,8 +48,7 @@ _FRAME = struct.Struct(">BI")
 _BUFFER_BYTES_MAX = STREAM_BYTES_MAX + 512
 """The size limit of a TCP read buffer: the largest message plus its label (257 bytes), framing and encryption."""
 
-T = TypeVar("T")
-Reading = Generator[None, None, T]
+type Reading[T] = Generator[None, None, T]
 """A parser written as a generator. It yields whenever it needs more bytes, and returns what it has read."""
 
 

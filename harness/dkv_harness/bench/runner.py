@@ -11,7 +11,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 from dkv_harness.bench.contenders import Contender, Unmeasurable
 from dkv_harness.bench.progress import Progress
@@ -19,8 +19,6 @@ from dkv_harness.bench.stall_detector import PAUSES, StallDetector
 from dkv_harness.errors import HarnessError
 from dkv_harness.results.measurements import Figure, Sample
 from dkv_harness.results.recording import RunFiles
-
-Item = TypeVar("Item")
 
 STALL_S = 1.0
 """A flush that is delayed this long means that the machine or its disk has stalled. Load alone cannot explain it."""
@@ -64,7 +62,7 @@ class Runner:
             self.broken.append(what)
             self.remark(f"{what} was aborted: {error}")
 
-    async def retry_after_stalls(self, what: str, block: Callable[[], Awaitable[Item]]) -> Item:
+    async def retry_after_stalls[Item](self, what: str, block: Callable[[], Awaitable[Item]]) -> Item:
         """Run ``block`` and return its result; repeat it if the machine stalled meanwhile. Raises HarnessError."""
         for attempt in range(1, ATTEMPTS + 1):
             with StallDetector(self.files.path) as pauses:

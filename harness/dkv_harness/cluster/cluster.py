@@ -13,7 +13,6 @@ import threading
 import time
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import closing, suppress
-from typing import TypeVar
 
 from dkv.slots import HOME
 from dkv_harness.cluster.access import observe, removed_nodes, security
@@ -61,7 +60,6 @@ Recovering 1e5 keys takes under 2 s and an election about 1 s. The rest is a mar
 ELECTION_S = 10.0
 """The timeout for an election. One takes up to 1.2 s, and the rest is for split votes and a busy machine."""
 
-Result = TypeVar("Result")
 Say = Callable[[str], None]
 """Reports the progress of a wait to the user."""
 
@@ -253,7 +251,7 @@ class Cluster:
         )
         return dropped + started
 
-    def dropping_removed(self, wait: Callable[[Collection[str]], Result]) -> tuple[Result, list[str]]:
+    def dropping_removed[Result](self, wait: Callable[[Collection[str]], Result]) -> tuple[Result, list[str]]:
         """Call the function ``wait``, tolerating nodes that exit because they were removed from the cluster.
 
         Each such node is dropped from the roster (the testbed's list of nodes), and ``wait`` is called again. Its

@@ -14,12 +14,10 @@ from contextlib import closing
 from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
-from typing import Any, ClassVar, Protocol, TypeVar, runtime_checkable
+from typing import Any, ClassVar, Protocol, runtime_checkable
 
 from dkv_harness.errors import AdapterCode, Refused
 from dkv_harness.interfaces import Ability, Change, NotApplied, Unknown, Version
-
-T = TypeVar("T")
 
 VERSION_S = 30.0
 """How long a program may take to print its version on a busy machine."""
@@ -128,7 +126,7 @@ class Transaction(ABC, AdapterCode):
 class Transactor(Protocol):
     """A testbed client that supports transactions: dkv's, or that of any adapter."""
 
-    async def in_transaction(self, body: Callable[[Transaction], Awaitable[T]], *, mutates: bool = True) -> T:
+    async def in_transaction[T](self, body: Callable[[Transaction], Awaitable[T]], *, mutates: bool = True) -> T:
         """Run ``body`` and commit. It may be run again after an attempt that certainly had no effect."""
         ...
 

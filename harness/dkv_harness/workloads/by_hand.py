@@ -7,7 +7,7 @@ import asyncio
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from dkv_harness.errors import UsageError
 from dkv_harness.history.events import EventType
@@ -16,8 +16,6 @@ from dkv_harness.workloads.frozen_time import SteadyLoop, check_loop_clock
 from dkv_harness.workloads.operations import ATTEMPTS_MAX, CONTENTION
 from dkv_harness.workloads.recorded_client import SHARED
 from dkv_harness.workloads.recorder import Actor, Recorder
-
-T = TypeVar("T")
 
 
 class AsyncStoreClient:
@@ -78,7 +76,7 @@ class AsyncStoreClient:
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
-    async def _recorded(self, f: str, key: str, value: Any, act: Callable[[Client], Awaitable[T]]) -> T:
+    async def _recorded[T](self, f: str, key: str, value: Any, act: Callable[[Client], Awaitable[T]]) -> T:
         check_loop_clock()
         client, actor = self._idle.pop() if self._idle else (self._make(), self._recorder.actor())
         actor.invoke(f, key, value)
@@ -129,7 +127,7 @@ class StoreClient:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _run(self, work: Coroutine[Any, Any, T]) -> T:
+    def _run[T](self, work: Coroutine[Any, Any, T]) -> T:
         if not self._in_use.acquire(blocking=False):
             work.close()
             raise UsageError(SHARED)

@@ -7,7 +7,7 @@ all, any difference in the results comes from the servers. ``DESCRIPTION`` descr
 import asyncio
 from collections import Counter, defaultdict, deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from dkv_harness.interfaces import NotApplied, Unknown
 from dkv_harness.systems.adapter import Connection, Node
@@ -45,7 +45,6 @@ DESCRIPTION = (
     f"every {PROBE_EVERY_S * 1e3:g} ms. The request goes to the next node or waits for one, for up to {TIMEOUT_S:g} s."
 )
 
-T = TypeVar("T")
 Operation = Callable[[Connection], Awaitable[object]]
 
 
@@ -177,7 +176,7 @@ class CommonPolicy:
             self._spawn(probe())
             await asyncio.sleep(PROBE_EVERY_S)
 
-    def _spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def _spawn[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         task = asyncio.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)

@@ -9,7 +9,7 @@ import itertools
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 
 from dkv_harness.bench import closed_loop, matrix
 from dkv_harness.bench.contenders import POLL_S, STATUS_S, Contender, Unmeasurable
@@ -27,8 +27,6 @@ from dkv_harness.results.measurements import Cell, Loop
 from dkv_harness.systems.adapter import Adapter, Connection, Node
 from dkv_harness.systems.clients.adapted_client import answer_of
 from dkv_harness.systems.supervised.adapted import PROBE_KEY, AdaptedSystem
-
-T = TypeVar("T")
 
 FILL_CONNECTIONS = 32
 PORTION = 100_000
@@ -127,7 +125,7 @@ class AdaptedNodes(Contender):
     def _node_at(self, address: str) -> Node:
         return next(node for node in self.system.layout if node.address == address)
 
-    def _once(self, address: str, act: Callable[[Connection], Awaitable[T]], timeout_s: float) -> T | None:
+    def _once[T](self, address: str, act: Callable[[Connection], Awaitable[T]], timeout_s: float) -> T | None:
         """Run ``act`` on a new connection; return its result, or None on failure. Blocks, so call it in a thread."""
 
         async def attempt() -> T:

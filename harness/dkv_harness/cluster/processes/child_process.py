@@ -22,7 +22,7 @@ import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -43,9 +43,6 @@ SAID_BYTES_MAX = 2_000
 """How much of a dead child's error output is shown: the end of a traceback."""
 _ERROR = b"!"
 """The prefix that marks a line from the child as an error message instead of JSON. Valid JSON never starts with it."""
-
-Job = TypeVar("Job")
-Message = TypeVar("Message")
 
 
 class ChildLost(HarnessError):
@@ -107,7 +104,7 @@ class ChildProcess:
     Every method that waits raises ChildLost. Call ``end`` in any case.
     """
 
-    def __init__(
+    def __init__[Job](
         self,
         name: str,
         work: Callable[[Job, Parent], None],
@@ -161,7 +158,7 @@ class ChildProcess:
         self._unsent.clear()
         self._input.close()
 
-    def receive(self, kind: type[Message], timeout_s: float | None = None) -> Message:
+    def receive[Message](self, kind: type[Message], timeout_s: float | None = None) -> Message:
         """Return the child's next message.
 
         Raises Refused if the child reports an error, and ChildLost if it has exited or does not answer in time.
@@ -173,7 +170,7 @@ class ChildProcess:
         self._lines.wait(None if give_up_s is None else give_up_s - time.monotonic())
         return self._take(kind, timeout_s)
 
-    async def receive_async(self, kind: type[Message], timeout_s: float | None = None) -> Message:
+    async def receive_async[Message](self, kind: type[Message], timeout_s: float | None = None) -> Message:
         """The async version of ``receive``: return the child's next message.
 
         While it waits for the child's first message, it also writes any outgoing data that ``send`` has buffered. Later
@@ -233,7 +230,7 @@ class ChildProcess:
     def _timeout_s(self, given_s: float | None) -> float | None:
         return self._start_s if given_s is None and not self._has_spoken else given_s
 
-    def _take(self, kind: type[Message], timeout_s: float | None) -> Message:
+    def _take[Message](self, kind: type[Message], timeout_s: float | None) -> Message:
         if self._lines.whole:
             line = self._lines.whole.popleft()
             self._has_spoken = True
@@ -282,12 +279,12 @@ class Parent:
         """Send a message, from any thread. It is no error if the parent has gone."""
         self._write(msgspec.json.encode(message))
 
-    def receive(self, kind: type[Message]) -> Message | None:
+    def receive[Message](self, kind: type[Message]) -> Message | None:
         """Wait for the next message. Return None at the end of the input."""
         self._lines.wait(None)
         return msgspec.json.decode(self._lines.whole.popleft(), type=kind) if self._lines.whole else None
 
-    def receive_all(self, kind: type[Message], timeout_s: float) -> list[Message] | None:
+    def receive_all[Message](self, kind: type[Message], timeout_s: float) -> list[Message] | None:
         """Wait up to ``timeout_s`` for a message from the parent, and then return all messages that have arrived.
 
         Return None if the input is closed and no message is left.

@@ -18,7 +18,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
-from typing import Any, TypeVar
+from typing import Any
 
 from dkv.notation import counted
 from dkv_harness.cluster.configuration.layout import Layout
@@ -46,8 +46,6 @@ from dkv_harness.faults.plan.workloads import (
     Workload,
 )
 from dkv_harness.runtime.conditions_text import conditions_in
-
-T = TypeVar("T")
 
 RUN_S = 20.0
 """The usual length of one run under ``chaos --budget``.
@@ -620,7 +618,7 @@ class Dealer:
         for kind in deal.kinds:
             (self._fired if kind in fired else self._missed)[kind] += 1
 
-    def _in_turn(self, topic: str, choices: Sequence[T]) -> T:
+    def _in_turn[T](self, topic: str, choices: Sequence[T]) -> T:
         """Draw one of ``choices`` without replacement: for the same ``topic``, no choice repeats until all
         were drawn.
         """

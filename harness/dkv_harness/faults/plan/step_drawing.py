@@ -10,7 +10,7 @@ import math
 import random
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -34,8 +34,6 @@ from dkv_harness.faults.plan.steps import (
     Subject,
 )
 from dkv_harness.interfaces import MessageKind as Message
-
-T = TypeVar("T")
 
 ISOLATION = (IsolateLeader.name, IsolateFollower.name)
 """The two faults that isolate a node: one for the leader, and one for a follower.
@@ -251,7 +249,7 @@ class _Drawer:
                     break  # One more step follows a change of size. An even number of voters shows little.
                 done.append(step.activity)
 
-    def _deal(self, deck: str, options: Sequence[T]) -> T:
+    def _deal[T](self, deck: str, options: Sequence[T]) -> T:
         if not self._decks.get(deck):
             self._decks[deck] = self._rng.sample(options, len(options))
         option: T = self._decks[deck].pop()

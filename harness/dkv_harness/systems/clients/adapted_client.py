@@ -3,15 +3,13 @@
 import asyncio
 import errno
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from dkv_harness.errors import AdapterBug
 from dkv_harness.interfaces import Mismatch, NotApplied, Unknown, Version
 from dkv_harness.survey.status import NodeStatus
 from dkv_harness.survey.survey import Answers, Member, State, Survey, survey_of
 from dkv_harness.systems.adapter import Adapter, Conflict, Connection, Node, Status, Transaction
-
-T = TypeVar("T")
 
 FAILURES = (NotApplied, Unknown, OSError, EOFError)
 """The exceptions that an adapter may raise when the system fails. A TimeoutError is an OSError."""
@@ -63,7 +61,7 @@ class AdaptedClient:
         was_there = await self.perform(lambda connection: connection.delete(key))
         return None if was_there is None else bool(was_there)
 
-    async def in_transaction(self, body: Callable[[Transaction], Awaitable[T]], *, mutates: bool = True) -> T:
+    async def in_transaction[T](self, body: Callable[[Transaction], Awaitable[T]], *, mutates: bool = True) -> T:
         """Run ``body`` in a transaction and commit it. This implements ``adapter.Transactor``.
 
         A failure before the commit certainly had no effect. Only a failure of the commit itself can have an unknown
@@ -104,7 +102,7 @@ class AdaptedClient:
         while self._connections:
             self._connections.popitem()[1].close()
 
-    async def perform(self, act: Callable[[Connection], Awaitable[T]], *, mutates: bool = True) -> T:
+    async def perform[T](self, act: Callable[[Connection], Awaitable[T]], *, mutates: bool = True) -> T:
         """Run ``act`` on a connection, and retry it at other nodes until the timeout.
 
         If ``mutates`` is true, an attempt is retried only if it certainly had no effect. If ``mutates`` is false, an
@@ -137,7 +135,9 @@ class AdaptedClient:
                 if now() + ROUND_PAUSE_S >= deadline_s:
                     raise NotApplied(plain(error.code), self.node) from error
 
-    async def _attempt(self, act: Callable[[Connection], Awaitable[T]], connected_by_s: float, done_by_s: float) -> T:
+    async def _attempt[T](
+        self, act: Callable[[Connection], Awaitable[T]], connected_by_s: float, done_by_s: float
+    ) -> T:
         target = self._targets[self._rotation % len(self._targets)]
         self.node = target.name
         connection = await self._connection(target, connected_by_s)

@@ -10,7 +10,7 @@ detect broken transactions.
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from itertools import count
-from typing import Any, TypeVar
+from typing import Any
 
 from dkv.client import Answer, Delete, DkvError, Get, Set, TxnFailed
 from dkv.client.requests.txn import Txn
@@ -18,8 +18,6 @@ from dkv_harness.history.requests import LOST
 from dkv_harness.interfaces import Mismatch, NotApplied, Unknown, Version
 from dkv_harness.systems.adapter import Conflict, Transaction
 from dkv_harness.systems.clients.dkv_client import DkvClient
-
-T = TypeVar("T")
 
 ABSENT = Version(None, 0)
 PARTS = ("a", "b", "c")
@@ -120,7 +118,7 @@ class TxnClient(DkvClient):
         self.node = None
         return await self._do(self._transact(asked, revisions))
 
-    async def in_transaction(self, body: Callable[[Transaction], Awaitable[T]], *, mutates: bool = True) -> T:
+    async def in_transaction[T](self, body: Callable[[Transaction], Awaitable[T]], *, mutates: bool = True) -> T:
         """Run ``body`` in an optimistic transaction and commit (``adapter.Transactor``)."""
         transaction = _Optimistic(self)
         try:
