@@ -1,6 +1,6 @@
 """Compiled coroutines can be cancelled while warnings are errors, as they are in this suite.
 
-Without the correction in ``dkv/build.py``, Python 3.12 and later raise a ``DeprecationWarning`` instead.
+Without the correction in ``dkv/build.py``, Python raises a ``DeprecationWarning`` instead.
 """
 
 import asyncio
@@ -84,7 +84,6 @@ class ThrowRecorder:
 
 
 async def test_a_compiled_coroutine_forwards_a_thrown_exception_as_a_single_argument():
-    """Python 3.11 does not warn of three arguments, so only this test notices them there."""
     awaited = ThrowRecorder()
     client = DkvClient(["127.0.0.1:1"], TIMEOUT_S, str)
     coroutine = client._do(awaited)

@@ -237,9 +237,6 @@ class Phase(StrEnum):
     ENDED = "ended"
 
 
-_IDLE: Final = Phase.IDLE  # Each message asks for this phase, and Python 3.11 is slow to look up a member of an enum.
-
-
 def _is_of_durable_term(probe: ReadProbe, replica: Replica[Any]) -> bool:
     """Return whether the read probe's term is the replica's current term, and that term is already on disk.
 
@@ -288,7 +285,7 @@ class Host:
         self._lingers = 0
         """For how many more event loop iterations the next Raft iteration is delayed, to collect more writes."""
         self._lingers_until = 0.0
-        self._phase = _IDLE
+        self._phase = Phase.IDLE
         self._turn_handle: asyncio.Handle | None = None
         self._timer = TurnTimer(clock, self._on_timer)
         self._threads = Threads(partial(self._call, ALL_GROUPS), self._end_fatally)
@@ -343,7 +340,7 @@ class Host:
 
         From then until the caller's next ``await``, everything that the groups have written to their logs is on disk.
         """
-        while self._phase is not _IDLE:
+        while self._phase is not Phase.IDLE:
             await self._end_of_turn()
 
     def _end_of_turn(self) -> asyncio.Future[None]:
@@ -361,7 +358,7 @@ class Host:
 
         Once this method returns, nothing accesses the group's files any more.
         """
-        while self._phase is not _IDLE or self._threads.has_work(group):
+        while self._phase is not Phase.IDLE or self._threads.has_work(group):
             await self._end_of_turn()
         hosted = self._groups.pop(group)
         self._reading = [each for each in self._reading if each is not hosted]
@@ -592,7 +589,7 @@ class Host:
                 self._reads_handle = self._loop.call_soon(self._serve_reads)
 
     def _schedule(self) -> None:
-        if self._phase is not _IDLE:
+        if self._phase is not Phase.IDLE:
             self._needs_next_turn = True
         elif self._turn_handle is None:
             self._turn_handle = self._loop.call_soon(self._turn_or_linger, 0)
@@ -625,11 +622,11 @@ class Host:
 
     @property
     def _has_no_turn(self) -> bool:
-        return self._phase is _IDLE and self._turn_handle is None
+        return self._phase is Phase.IDLE and self._turn_handle is None
 
     def _turn(self) -> None:
         self._turn_handle = None
-        if self._phase is not _IDLE:
+        if self._phase is not Phase.IDLE:
             return
         try:
             self._gather()
@@ -720,7 +717,7 @@ class Host:
         # The commit has returned. Only from here on may peers and clients learn of what it recorded.
         if self.space.full:
             log.warning("there is room on the disk again: resuming")
-        self._phase = _IDLE
+        self._phase = Phase.IDLE
         self.space.full = False
         self.turns += 1
         while self._awaiting_end:  # Resolved first, so that the awaiters run before any turn scheduled below.

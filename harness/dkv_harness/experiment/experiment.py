@@ -205,8 +205,7 @@ class Experiment:
         async with asyncio.TaskGroup() as group:
             tasks = [group.create_task(workload), *([] if keep_going else [group.create_task(self._violated.wait())])]
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-            for task in tasks:
-                task.cancel()
+            group.cancel()
         self.is_stopped |= self._violated.is_set() and not keep_going
         self.elapsed_s = self.clock()
         counts = self.recorder.counts

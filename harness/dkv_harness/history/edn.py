@@ -20,8 +20,8 @@ from typing import Any
 from dkv_harness.history.limits import LEVELS_MAX, TOO_DEEP
 
 TOKEN = re.compile(
-    r"""(?>[\s,]+|;[^\n]*)*+(?:               # white space, comments, and then
-    (?P<string>"(?>[^"\\]++|\\.)*+")
+    r"""(?:[\s,]+|;[^\n]*)*+(?:               # white space, comments, and then
+    (?P<string>"(?:[^"\\]++|\\.)*+")
     |(?P<open>\#\{|[\[({])|(?P<close>[\])}])
     |(?P<discard>\#_)
     |(?P<symbolic>\#\#-?[A-Za-z]+)

@@ -33,7 +33,7 @@ UNKNOWN = (
     'The simplest to write is a line for each event, as {"process":0,"type":"invoke","f":"write",'
     '"key":"k","value":1}, and when it ends the same with "type":"ok"'
 )
-EDN_START = re.compile(r"[\s,]*+(?>;[^\n]*+\n[\s,]*+)*+(\^|#_|#[:A-Za-z\[{]|\[|\(|\{)")
+EDN_START = re.compile(r"[\s,]*+(?:;[^\n]*+\n[\s,]*+)*+(\^|#_|#[:A-Za-z\[{]|\[|\(|\{)")
 
 
 @dataclass(frozen=True, slots=True)

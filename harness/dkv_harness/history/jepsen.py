@@ -27,7 +27,7 @@ from dkv_harness.history.times import Ordered
 
 WORDS = r"(?P<process>-?\d+|:[\w.-]+)\s+:(?P<type>invoke|ok|fail|info)\s+(?P<rest>:[^\s,].*)$"
 PLAIN = re.compile(rf"\s*+(?P<bracket>\[?)\s*+{WORDS}")
-PREAMBLE = re.compile(r"(?>\s++|;[^\n]*+)*+")
+PREAMBLE = re.compile(r"(?:\s++|;[^\n]*+)*+")
 BEGINNING_CHARACTERS = 4096
 """How many characters of a file's first line are examined to recognise its format.
 

@@ -29,8 +29,8 @@ The file readers and the checker traverse values recursively, with up to four ne
 TOO_DEEP = f"a value is nested more than {LEVELS_MAX} levels deep, which is the limit. Record a hash or a text of it"
 
 WHOLE_TOKENS = re.compile(
-    r"""(?> [\s,\[\](){}]++
-          | "(?>[^"\\]++|\\.)*+"            # a string
+    r"""(?: [\s,\[\](){}]++
+          | "(?:[^"\\]++|\\.)*+"            # a string
           | [^\s,"\[\](){};\\]++(?=.)       # a number or a word, if its end is in sight
           | ;[^\n]*+\n | \\.                # EDN's comments and characters
         )*+""",
@@ -38,9 +38,7 @@ WHOLE_TOKENS = re.compile(
 )
 """Matches a sequence of complete EDN or JSON tokens. It stops before a token that extends past the searched range.
 
-The repetition is possessive (``*+``), because a plain ``*`` would use memory for each repetition. The repeated group is
-also atomic, here and in all other history readers. That works around a bug before Python 3.11.5, where ``(?:...)*+``
-may keep the text of a repetition that failed halfway.
+The repetition is possessive (``*+``), because a plain ``*`` would use memory for each repetition.
 """
 
 

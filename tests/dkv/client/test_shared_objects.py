@@ -183,7 +183,7 @@ async def test_the_task_that_calls_acquire_holds_the_lock_even_if_another_task_a
         lock = client.lock("a")
 
         async def work(token):
-            await asyncio.create_task(lock.acquire())  # As wait_for does before Python 3.12.
+            await asyncio.create_task(lock.acquire())
             assert lock.token == token
             with pytest.raises(BadArgument, match="not reentrant"):
                 await lock.acquire()

@@ -88,7 +88,6 @@ def test_a_transaction_read_is_parsed_the_same_with_or_without_its_nil_placehold
     ids=["limits", "edn", "files", "jepsen"],
 )
 def test_possessive_regex_groups_match_the_same_spans_as_greedy_groups(pattern: re.Pattern[str]) -> None:
-    """Python before 3.11.5 may, unless the group is atomic. It gets greedy groups right, so they are the reference."""
     greedy = re.compile(pattern.pattern.replace(")*+", ")*"), pattern.flags)
     assert greedy != pattern
     for text in map("".join, itertools.product('a "\\;\n[', repeat=5)):

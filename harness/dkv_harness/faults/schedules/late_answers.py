@@ -91,10 +91,10 @@ class LateAnswers(Kind):
         await world.links.shape(fault.number, {(witness, first): HELD})
         await world.links.cut(fault.number, sorted(both_ways([first, witness], others)))
         async with asyncio.TaskGroup() as group:
-            writes = [group.create_task(world.press(first, WRITES, WRITE_BYTES)) for _ in range(AT_ONCE)]
+            for _ in range(AT_ONCE):
+                group.create_task(world.press(first, WRITES, WRITE_BYTES))
             second = await leader_among(world, others, before)
-            for task in writes:
-                task.cancel()
+            group.cancel()
         await world.links.cut(fault.number, ())
         if second is None:
             raise Refused(f"no other node took over from {first} as leader")

@@ -89,12 +89,12 @@ class LoneWitness(Kind):
         before = world.survey.term
         await world.links.shape(fault.number, {(name, first): SILENCE for name in others})
         async with asyncio.TaskGroup() as group:
-            pressing = [group.create_task(world.press(first, WRITES, WRITE_BYTES)) for _ in range(AT_ONCE)]
+            for _ in range(AT_ONCE):
+                group.create_task(world.press(first, WRITES, WRITE_BYTES))
             await world.sleep(SHARED_S)
             await world.links.shape(fault.number, dict.fromkeys(both_ways([first], others), SILENCE))
             second = await leader_among(world, others, before)
-            for task in pressing:
-                task.cancel()
+            group.cancel()
         if second is None:
             raise Refused(f"no other node took over from {first} as leader")
         return second

@@ -136,10 +136,10 @@ async def _press(world: World, node: str, at_once: int, seconds: float, is_enoug
     passed.
     """
     async with asyncio.TaskGroup() as group:
-        pressing = [group.create_task(world.press(node, WRITES, WRITE_BYTES)) for _ in range(at_once)]
+        for _ in range(at_once):
+            group.create_task(world.press(node, WRITES, WRITE_BYTES))
         await poll_until(world, seconds, is_enough)
-        for task in pressing:
-            task.cancel()
+        group.cancel()
 
 
 def _last(world: World, name: str) -> int:

@@ -1,6 +1,6 @@
 """Records the exceptions that Locust only logs, or does not forward from a worker to its master.
 
-Locust itself reports exceptions in tasks and, since version 2.47, in ``on_start``. It misses those in ``on_stop`` and
+Locust itself reports exceptions in tasks and in ``on_start``. It misses those in ``on_stop`` and
 in message listeners. It also misses those that do not derive from ``Exception``, such as ``gevent.Timeout``.
 """
 
@@ -22,8 +22,7 @@ OWN = "dkv"
 """The source name under which exceptions from dkv's own listeners and greenlets are recorded."""
 DEFECT = "a defect in dkv's own code broke the test, so its results may be wrong; please report the log's traceback"
 NO_ERRORS = (
-    getattr(control, "StopTest", control.StopUser),  # The lowest Locust lacks it.
-    *(control.StopUser, GreenletExit, KeyboardInterrupt),
+    *(control.StopTest, control.StopUser, GreenletExit, KeyboardInterrupt),
     *(control.RescheduleTask, control.RescheduleTaskImmediately, control.InterruptTaskSet),
 )
 """The exceptions by which Locust stops or reschedules a user. They are control flow, not errors."""

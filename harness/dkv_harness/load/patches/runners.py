@@ -166,8 +166,8 @@ def delay_timer(web_ui: Any, wait: Callable[[], None]) -> None:
 
 
 def restore_timer(web_ui: Any) -> None:
-    """Start the timer of ``delay_timer`` again if Locust has cancelled it, as its later versions do at each edit."""
-    if hasattr(web_ui, "_run_time_greenlet") and web_ui._run_time_greenlet is None:
+    """Start the timer of ``delay_timer`` again if Locust has cancelled it, as it does at each edit."""
+    if web_ui._run_time_greenlet is None:
         web_ui._run_time_greenlet = spawn(web_ui._stop_runners)
 
 
