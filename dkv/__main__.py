@@ -4,13 +4,7 @@ Some settings must be in effect while the other modules are imported, so they ar
 """
 
 import gc
-import os
 import sys
-
-from dkv.runtime import locales
-
-if locales.is_ignored():
-    os.execv(sys.executable, [sys.executable, "-X", "utf8=0", *sys.orig_argv[1:]])
 
 gc.disable()  # Collections during the imports take a fifth of a short command's time. ``program`` enables them again.
 if sys.argv[1:2] == ["serve"]:  # The imports take most of a node's start.

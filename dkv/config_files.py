@@ -1,6 +1,7 @@
 """Reads the files that settings refer to, in the encodings that editors use. Every error is a ``StartupError``."""
 
 import json
+import locale
 import os
 import re
 from pathlib import Path
@@ -26,6 +27,7 @@ def data_directory(where: str, text: str, config_file: Path | None = None) -> Pa
     checked too: that of ``config_file``, the home directory, and ``/`` as under systemd. If the folder is in one of
     those, the node refuses to start, and the error names the folder.
     """
+    _refuse_other_spelling(where, text)
     if not text.startswith("~"):
         return expand_home(text)
     meant = Path(os.path.expanduser(text)).absolute()
@@ -49,6 +51,22 @@ def data_directory(where: str, text: str, config_file: Path | None = None) -> Pa
                     "meant."
                 )
     return meant
+
+
+def _refuse_other_spelling(where: str, text: str) -> None:
+    """Raise ``StartupError`` if the data are in a directory whose name is ``text`` in the locale's encoding.
+
+    Python uses UTF-8 for file names unless ``PYTHONUTF8`` is 0, so the node would start empty beside its data.
+    """
+    try:
+        spelt = os.fsdecode(text.encode(locale.getencoding(), "surrogateescape"))
+    except UnicodeEncodeError:
+        return
+    if _holds_files(expand_home(spelt)) and not _holds_files(expand_home(text)):
+        raise StartupError(
+            f"{where} {text}: this directory has no data, but the one whose name is written in {locale.getencoding()} "
+            "has. Nothing was changed; set PYTHONUTF8=0 to use that one, or rename it."
+        )
 
 
 def _holds_files(directory: Path) -> bool:

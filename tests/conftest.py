@@ -151,11 +151,11 @@ def pytest_runtestloop() -> None:
 
 @pytest.fixture
 def latin_1(tmp_path: Path) -> dict[str, str]:
-    """The environment of a user whose locale has the encoding ISO 8859-1."""
+    """The environment of a user whose locale has the encoding ISO 8859-1, and who tells Python to use it."""
     if not (shutil.which("localedef") and Path("/usr/share/i18n/locales/de_DE").exists()):
         pytest.skip("needs localedef and the package locales")
     subprocess.run(["localedef", "-i", "de_DE", "-f", "ISO-8859-1", tmp_path / "de_DE"], timeout=120, check=True)
-    return {"LOCPATH": str(tmp_path), "LC_ALL": "de_DE", "PYTHONUTF8": "", "PYTHONIOENCODING": ""}
+    return {"LOCPATH": str(tmp_path), "LC_ALL": "de_DE", "PYTHONUTF8": "0", "PYTHONIOENCODING": ""}
 
 
 @pytest.fixture(scope="module", autouse=True)

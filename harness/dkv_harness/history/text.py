@@ -5,14 +5,8 @@ can be detected from the file's bytes, so they are accepted. A legacy code page 
 byte is a different letter in each. Such a file is refused, with advice.
 """
 
-import codecs
+import json
 
-BOMS = (
-    (codecs.BOM_UTF32_LE, "utf-32"),  # This must come before UTF-16's BOM, which is a prefix of it.
-    (codecs.BOM_UTF32_BE, "utf-32"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-)
 LETTER_BYTES_MAX = 4
 
 
@@ -25,7 +19,7 @@ def decoded(content: bytes) -> str:
 
     An incomplete last character is dropped, because the file may have been truncated or may still be being written.
     """
-    encoding = next((name for bom, name in BOMS if content.startswith(bom)), None) or _without_bom(content)
+    encoding = json.detect_encoding(content).removesuffix("-sig")  # That codec would miscount the position of an error.
     try:
         text = content.decode(encoding)
     except UnicodeDecodeError as error:
@@ -39,18 +33,6 @@ def decoded(content: bytes) -> str:
 def clean(content: bytes) -> bytes:
     """Return the decoded text as UTF-8, for parsers that take bytes. Raises NoText."""
     return decoded(content).encode()
-
-
-def _without_bom(content: bytes) -> str:
-    """Guess the encoding of a file that has no byte order mark.
-
-    A history begins with ASCII characters, so zero bytes among the first four indicate UTF-16. Otherwise it is UTF-8.
-    """
-    if content[1:2] == content[3:4] == b"\0" and content[:1] != b"\0":
-        return "utf-16-le"
-    if content[:1] == content[2:3] == b"\0" and content[1:2] != b"\0":
-        return "utf-16-be"
-    return "utf-8"
 
 
 def _complaint(content: bytes, error: UnicodeDecodeError) -> str:

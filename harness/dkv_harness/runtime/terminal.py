@@ -8,15 +8,12 @@ escape, such as ``\x1b`` or ``\u202e``.
 import codecs
 import io
 import json
-import locale
 import os
 import re
 import sys
 import unicodedata
 from collections.abc import Sequence
 from typing import Any, TextIO
-
-from dkv.runtime import locales
 
 JOINERS = "\u200c\u200d"
 """The zero-width joiners, which are kept because they are part of words and emoji."""
@@ -81,25 +78,7 @@ def duration(time_s: float) -> str:
 
 
 ERRORS = "dkv-harness"
-"""The name under which ``plainly`` is registered as a codec error handler."""
-_PLAIN = {
-    **dict(zip("·–—─━×µ●○■‖▲▌█▒░┃’“”", '-----xu*o#|^|#+.|\'""', strict=True)),
-    **dict(zip("┌└┘│▶▼‘", "+++|>v'", strict=True)),
-    "→": "->",
-    "←": "<-",
-    "↔": "<->",
-    "↛": "-/->",
-    "↮": "<-/->",
-    "≥": ">=",
-    "≤": "<=",
-    "…": "...",
-    "∅": "none",
-    "∞": "inf",
-    "✅": "yes",
-    "❌": "no",
-    "\ufffd": "?",
-}
-"""ASCII replacements for the special characters that this program writes."""
+"""The name under which ``_escape_unencodable`` is registered as a codec error handler."""
 
 
 class Outlet(io.FileIO):
@@ -125,8 +104,8 @@ class Outlet(io.FileIO):
             raise
 
 
-def plainly(error: UnicodeError) -> tuple[str | bytes, int]:
-    """Replace a character that the encoding lacks by its ASCII counterpart, or else by a backslash escape.
+def _escape_unencodable(error: UnicodeError) -> tuple[str | bytes, int]:
+    """Replace a character that the encoding lacks by a backslash escape.
 
     An undecodable byte of a file name is written as that byte again.
     """
@@ -135,14 +114,14 @@ def plainly(error: UnicodeError) -> tuple[str | bytes, int]:
     character = error.object[error.start]
     if "\udc80" <= character <= "\udcff":
         return bytes([ord(character) - 0xDC00]), error.start + 1
-    return _PLAIN.get(character, character.encode("ascii", "backslashreplace").decode()), error.start + 1
+    return _escape(character), error.start + 1
 
 
-codecs.register_error(ERRORS, plainly)
+codecs.register_error(ERRORS, _escape_unencodable)
 
 
 def prepare() -> None:
-    """Replace this process's standard output and error by streams that use ``Outlet`` and ``plainly``."""
+    """Replace this process's standard output and error by streams that use ``Outlet`` and ``ERRORS``."""
     sys.stdout, sys.stderr = _opened(sys.stdout, 1), _opened(sys.stderr, 2)
 
 
@@ -152,10 +131,9 @@ def _opened(stream: TextIO | None, descriptor: int) -> TextIO:
     stream.flush()
     outlet = Outlet(descriptor, "wb", closefd=False)
     is_terminal = outlet.isatty()
-    needs_locale = locales.is_ignored() and not os.environ.get("PYTHONIOENCODING")
     return io.TextIOWrapper(
         io.BufferedWriter(outlet),
-        encoding=locale.getencoding() if needs_locale else stream.encoding,
+        encoding=stream.encoding,
         errors=ERRORS,
         line_buffering=is_terminal or descriptor == 2,
     )

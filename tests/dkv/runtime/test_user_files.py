@@ -1,5 +1,6 @@
 """``~`` in the paths of settings, and certificates and tokens as Windows saves them."""
 
+import os
 import re
 from pathlib import Path
 
@@ -129,3 +130,21 @@ def test_a_pem_file_is_accepted_with_a_utf_8_bom_but_refused_in_utf_16(home: Pat
         assert "is in UTF-16" in dkv("certs", home, "n2", code=1).stderr
         with pytest.raises(BadArgument, match="is in UTF-16"):
             tls_for([], home / name)
+
+
+@pytest.mark.parametrize(
+    ("existing", "is_refused"),
+    [([b"m\xfcller"], True), ([b"m\xfcller", b"m\xc3\xbcller"], False), ([b"m\xc3\xbcller"], False), ([], False)],
+)
+def test_a_node_does_not_start_empty_beside_data_whose_name_has_the_locales_encoding(
+    home: Path, monkeypatch, existing: list[bytes], is_refused: bool
+) -> None:
+    monkeypatch.setattr("locale.getencoding", lambda: "ISO-8859-1")
+    for name in existing:
+        (home / os.fsdecode(name) / "log").mkdir(parents=True)
+    settings = {"id": "n1", "data_dir": "~/müller"}
+    if is_refused:
+        with pytest.raises(StartupError, match=r"written in ISO-8859-1 has\. Nothing was changed; set PYTHONUTF8=0"):
+            load(settings, {})
+    else:
+        assert load(settings, {}).data_dir == home / "müller"

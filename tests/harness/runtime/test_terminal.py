@@ -1,12 +1,10 @@
 """What others wrote stays text on a terminal, and columns line up whatever is in them."""
 
-import ast
 import io
 import os
 import shlex
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -53,32 +51,11 @@ def test_columns_line_up_with_wide_combining_and_control_characters() -> None:
 ASCII = ({"PYTHONIOENCODING": "ascii"}, {"LC_ALL": "C", "PYTHONUTF8": "0"})
 
 
-def own_strings() -> Iterator[str]:
-    """What stands in quotes in the harness's sources; of docstrings only those that are a verb's help."""
-    for path in Path(terminal.__file__).parents[1].rglob("*.py"):
-        if path.match("owners/drawing.py"):  # It has keys and values, which are escaped like a user's.
-            continue
-        tree = ast.parse(path.read_text("utf-8"))
-        comments = {id(node.value) for node in ast.walk(tree) if isinstance(node, ast.Expr)}
-        for node in ast.walk(tree):
-            is_text = isinstance(node, ast.Constant) and isinstance(node.value, str)
-            if is_text and (id(node) not in comments or path.parent.name == "cli"):
-                yield node.value
-
-
-@pytest.mark.slow
-def test_every_printable_character_in_the_source_strings_has_an_ascii_fallback() -> None:
-    written = {character for text in own_strings() for character in text if character.isprintable()}
-    assert len(written) > 100
-    plain = {character: character.encode("ascii", terminal.ERRORS).decode() for character in written}
-    assert [character for character, text in plain.items() if "\\" in text and character != "\\"] == []
-
-
 @pytest.mark.parametrize(
     ("text", "encoding", "expected"),
     [
-        ("n1 → n2 · ü", "ascii", b"n1 -> n2 - \\xfc"),
-        ("n1 → n2 · ü", "latin-1", b"n1 -> n2 \xb7 \xfc"),
+        ("n1 → n2 · ü", "ascii", b"n1 \\u2192 n2 \\xb7 \\xfc"),
+        ("n1 → n2 · ü", "latin-1", b"n1 \\u2192 n2 \xb7 \xfc"),
         ("/tmp/a\udcff", "utf-8", b"/tmp/a\xff"),  # a file whose name is no text
         ("漢", "ascii", b"\\u6f22"),
     ],
@@ -119,7 +96,7 @@ def run(command: str, **environ: str) -> subprocess.CompletedProcess[str]:
 def test_output_has_the_encoding_of_the_locale(latin_1: dict[str, str]) -> None:
     code = "from dkv_harness.runtime import terminal; terminal.prepare(); print('n1 \\xb7 n2 \\u2192 n3')"
     printed = subprocess.check_output([sys.executable, "-c", code], env=os.environ | latin_1, timeout=120)
-    assert printed == b"n1 \xb7 n2 -> n3\n"
+    assert printed == b"n1 \xb7 n2 \\u2192 n3\n"
 
 
 @pytest.mark.parametrize("environ", ASCII, ids=str)
