@@ -10,11 +10,11 @@ and from JSON.
 
 import os
 import sys
-import traceback
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import IntEnum, StrEnum
 from typing import Any, ClassVar, NoReturn, Self
+lazy import traceback
 
 
 class Outcome(StrEnum):

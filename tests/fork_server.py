@@ -59,6 +59,7 @@ IMPORTED = {
     "dkv": (
         *("dkv.cli.main", "dkv.cli.keys", "dkv.node.process", "dkv.node.node", "encodings.idna", "_strptime"),
         *("dkv_harness.cli.main", "dkv_harness.chaos.commands", "rich.console", "rich.table", "psutil"),
+        *("dkv_harness.cli.viewing", "dkv_harness.cli.lifecycle", "dkv_harness.cli.operating", "dkv_harness.cli.chaos"),
     ),
     "locust": ("locust.main", "dkv_harness.load.run", "rich.console", "rich.table"),
 }

@@ -19,6 +19,7 @@ from dkv_harness.load.options import flags
 from dkv_harness.load.pacing.stages import parse_stages
 
 from dkv.cli.main import program
+from tests.harness.subcommands import SUBCOMMANDS
 
 
 def command_at(path: str) -> click.Command:
@@ -45,10 +46,10 @@ def test_the_help_lists_each_command_once_with_a_full_sentence(path: str) -> Non
     assert [name for name, _ in rows if "Example" not in help_of(f"{path} {name}")] == []
 
 
-@pytest.mark.parametrize("name", sorted({each.verb for each in offered(Interface.EVENT)} & {*verbs.commands}))
+@pytest.mark.parametrize("name", sorted({each.verb for each in offered(Interface.EVENT)} & {*SUBCOMMANDS}))
 def test_the_example_in_each_commands_help_is_a_valid_command(name: str) -> None:
-    example = verbs.commands[name].help.rpartition("dkv-harness ")[2]
-    verbs.commands[name].make_context(name, shlex.split(example)[1:])
+    example = SUBCOMMANDS[name].help.rpartition("dkv-harness ")[2]
+    SUBCOMMANDS[name].make_context(name, shlex.split(example)[1:])
     assert [event.verb for event in parse_events(example)] == [name]
 
 
@@ -85,7 +86,7 @@ def test_duration_options_accept_units_and_refuse_malformed_values(words: str) -
 @pytest.mark.parametrize("text", ["2999ms", "25h"])
 def test_a_duration_with_a_unit_is_still_checked_against_the_range_of_its_option(text: str) -> None:
     with pytest.raises(click.BadParameter, match="from 3, at most 86,400"):
-        verbs.commands["chaos"].make_context("chaos", ["--time", text])
+        SUBCOMMANDS["chaos"].make_context("chaos", ["--time", text])
 
 
 @pytest.mark.parametrize("name", ["dkv_timeout", "dkv_think_time", "dkv_step_time", "dkv_event_time"])

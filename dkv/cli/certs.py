@@ -1,7 +1,5 @@
 """The command ``dkv certs`` makes a cluster's first certificates, and renews them."""
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import re
@@ -9,7 +7,7 @@ import tempfile
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import click
 
@@ -19,9 +17,7 @@ from dkv.notation import quoted
 from dkv.runtime import linux
 from dkv.runtime.certificates import HOST_NAME, Certificates, Unfit
 from dkv.runtime.user_files import pem_encoding_hint
-
-if TYPE_CHECKING:
-    from dkv.cli.authority import Pair
+lazy from dkv.cli.authority import Authority, Pair, hosts_in, new_authority
 
 _NODE: Final = re.compile(r"[A-Za-z0-9_-]{1,64}")
 DAYS_MAX: Final = 3650
@@ -105,8 +101,6 @@ def _certs(directory: Path, nodes: Mapping[str, list[str]], days: float) -> None
 
 
 def _former_hosts(directory: Path, name: str) -> list[str]:
-    from dkv.cli.authority import hosts_in  # Imported late, because it is slow to import.
-
     path = directory / f"{name}.pem"
     try:
         return hosts_in(path.read_bytes(), name)
@@ -123,8 +117,6 @@ def _issue(directory: Path, nodes: Mapping[str, list[str]], days: float) -> tupl
     Returns them by node name, together with a flag. The flag says that the signing CA is an intermediate one, and that
     ``ca.pem`` also contains its parent CA.
     """
-    from dkv.cli.authority import Authority, new_authority  # Imported late, because it is slow to import.
-
     now = datetime.now(UTC)
     files = (directory / "ca.pem", directory / "ca-key.pem")
     directory.mkdir(parents=True, exist_ok=True)

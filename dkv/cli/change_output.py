@@ -7,6 +7,8 @@ from itertools import groupby, takewhile
 from operator import attrgetter, eq
 from typing import Final
 
+lazy from rich.cells import cell_len, set_cell_size
+
 from dkv.cli.commands import PIPE_WIDTH, print_line, visible
 from dkv.cli.moments import local_text
 from dkv.notation import counted
@@ -101,8 +103,6 @@ def _shown(content: ChangedValue | None, text: str, absent: str) -> str:
 def _width(text: str) -> int:
     if text.isascii():
         return len(text)
-    from rich.cells import cell_len  # Imported late: Rich takes a fifth of a command's start-up time.
-
     return cell_len(text)
 
 
@@ -110,8 +110,6 @@ def _fitted(text: str, width: int) -> str:
     """Cut the end of a text that takes more than ``width`` columns."""
     if _width(text) <= width:
         return text
-    from rich.cells import set_cell_size
-
     return set_cell_size(text, width - len(_CUT)) + _CUT
 
 

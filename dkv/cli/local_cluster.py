@@ -12,12 +12,15 @@ import stat
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+lazy import fcntl
+lazy import tempfile
 
 import msgspec
 
 from dkv.client.kernel.nodes import parse_address
 from dkv.client.settings import DEFAULT_NODES
 from dkv.errors import Unreachable
+lazy from dkv.runtime import linux
 
 ROSTER_BYTES_MAX = 1024 * 1024
 """The size limit for the file in which the test harness lists its nodes.
@@ -90,10 +93,6 @@ def _is_claimed_by_testbed(address: str) -> bool:
 
     The testbed's module ``ports`` claims each node's port with an abstract socket, or outside Linux with a locked file.
     """
-    import tempfile  # Imported late, so that commands start faster.
-
-    from dkv.runtime import linux  # Imported late: it needs POSIX.
-
     port = address.rpartition(":")[2]
     lock = Path(tempfile.gettempdir(), f"dkv-harness-ports-{os.getuid()}", f"node-{port}")
     return linux.has_abstract_socket(f"dkv-harness/ports/node/{port}") or _is_held(lock)
@@ -109,8 +108,6 @@ def _is_own(path: Path) -> bool:
 
 def _is_held(lock: Path) -> bool:
     """Whether some process holds a lock on this file. The test harness holds it for as long as its cluster runs."""
-    import fcntl  # Imported late: Windows has none, and no testbed either.
-
     try:
         descriptor = os.open(lock, os.O_RDONLY | os.O_NONBLOCK)
     except FileNotFoundError:

@@ -7,14 +7,25 @@ nodes start at once on two cores.
 import gc
 import os
 import sys
-import traceback
 from typing import Any
+lazy import traceback
 
 import click
 
 import dkv
 from dkv.errors import ClientExit, NodeExit, StartupError, exit_codes
 from dkv.runtime.command_line import HELP_OPTIONS, CommandsByTask
+lazy from dkv.cli.backup import backup_commands
+lazy from dkv.cli.bulk import bulk_commands
+lazy from dkv.cli.certs import certs_commands
+lazy from dkv.cli.cluster import cluster_commands
+lazy from dkv.cli.history import history_commands
+lazy from dkv.cli.keys import key_commands
+lazy from dkv.cli.lock import lock_command, unlock_command
+lazy from dkv.cli.restore import offline_commands
+lazy from dkv.cli.tokens import token_commands
+lazy from dkv.cli.txn import txn_command
+lazy from dkv.cli.watch import watch_command
 
 
 class _Program(CommandsByTask):
@@ -53,23 +64,10 @@ def _key_commands() -> dict[str, click.Command]:
     """Return the commands for single keys. Scripts run them in loops, so they load without importing the other
     commands.
     """
-    from dkv.cli.keys import key_commands
-
     return {command.name or "": command for command in key_commands()}
 
 
 def _client_commands() -> dict[str, click.Command]:
-    from dkv.cli.backup import backup_commands
-    from dkv.cli.bulk import bulk_commands
-    from dkv.cli.certs import certs_commands
-    from dkv.cli.cluster import cluster_commands
-    from dkv.cli.history import history_commands
-    from dkv.cli.lock import lock_command, unlock_command
-    from dkv.cli.restore import offline_commands
-    from dkv.cli.tokens import token_commands
-    from dkv.cli.txn import txn_command
-    from dkv.cli.watch import watch_command
-
     others = [txn_command, watch_command, lock_command, unlock_command]
     others += [*history_commands(), *backup_commands(), *token_commands(), *certs_commands()]
     found = [*cluster_commands(), *bulk_commands(), *others, *offline_commands()]
@@ -252,6 +250,7 @@ def serve(**flags: Any) -> None:
         sys.exit(_refuse("python -O removes the assertions that keep the data safe: start dkv without it."))
     # During the imports, collection finds nothing and takes a tenth of the start-up time. The node enables it again.
     gc.disable()
+    # These imports are not lazy, because a node must not import after an upgrade has replaced its files.
     from dkv.cluster.set_aside import with_room_advice
     from dkv.config import load
     from dkv.node.process import serve_node

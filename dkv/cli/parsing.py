@@ -8,6 +8,7 @@ exiting with 0 would make a script believe that the command has succeeded.
 
 import re
 from collections.abc import Mapping
+lazy import shlex
 
 import click
 from click.core import ParameterSource
@@ -98,8 +99,6 @@ class RunsCommand(TakesData):
         command = args[start:]
         unclear = [word for word in command if _is_option(word)]
         if unclear and not context.resilient_parsing:
-            import shlex  # Imported late, so that commands start faster.
-
             if command[1] == "--":
                 head = f"{context.command_path} {shlex.join([*args[:start], '--', command[0]])}"
                 context.fail(

@@ -1,10 +1,8 @@
 """The commands ``dkv restore`` and ``dkv recover``, which prepare the data directory of a node that is not running.
 
 ``dkv.backup`` does the work. Every client command imports this file, so modules that only a node needs are imported
-inside the functions.
+lazily.
 """
-
-from __future__ import annotations
 
 import shlex
 import sys
@@ -13,7 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -24,10 +22,14 @@ from dkv.notation import counted, quoted
 from dkv.protocol.backup_format import BadBackup
 from dkv.runtime.command_line import output_option
 from dkv.slots import HOME
-
-if TYPE_CHECKING:
-    from dkv.backup.restore import Founded
-    from dkv.backup.survivors import Survivors
+lazy from dkv.backup import recover, restore
+lazy from dkv.backup.restore import Founded
+lazy from dkv.backup.survivors import Survivors, survivors_in
+lazy from dkv.cluster.identity import why_replaced
+lazy from dkv.config import NAME
+lazy from dkv.config_files import data_directory
+lazy from dkv.kv.blocks import BadBlocks
+lazy from dkv.raft.contracts import CheckpointCorrupt, DiskFull
 
 _AFTER_RESTORE = (
     "If its --join names a running node of the original cluster, this node yields: it serves nothing.",
@@ -46,8 +48,6 @@ class _DataDirectory(click.Path):
     """A path in which ``~`` is expanded as by ``dkv serve``. A shell does not expand it in ``--data-dir=~/n1``."""
 
     def convert(self, value: Any, parameter: click.Parameter | None, context: click.Context | None) -> Any:
-        from dkv.config_files import data_directory
-
         try:
             return super().convert(data_directory("--data-dir", str(value)), parameter, context)
         except StartupError as error:
@@ -99,10 +99,6 @@ def _restore(
       dkv restore monday.backup --data-dir n1
       dkv serve --id n1 --data-dir n1
     """
-    from dkv.backup import restore
-    from dkv.backup.survivors import survivors_in
-    from dkv.config import NAME
-
     if not NAME.fullmatch(name):
         raise click.BadParameter(
             f"{quoted(name)}: a node's name is 1 to 64 letters, digits, '_' or '-'.", param_hint="'--id'"
@@ -165,10 +161,6 @@ def _recover(
       dkv recover --data-dir n1 --data-dir n2
       dkv serve --id n1 --data-dir n1
     """
-    from dkv.backup import recover
-    from dkv.backup.survivors import survivors_in
-    from dkv.cluster.identity import why_replaced
-
     data_dir = data_dirs[0]
     with _explained(f"{data_dir} was not recovered"), working() as line, survivors_in(data_dirs, line.count) as found:
         for node in found.nodes:
@@ -338,9 +330,6 @@ def _wall_ms() -> int:
 
 @contextmanager
 def _explained(outcome: str) -> Iterator[None]:
-    from dkv.kv.blocks import BadBlocks
-    from dkv.raft.contracts import CheckpointCorrupt, DiskFull
-
     code = ClientExit.REFUSED
     try:
         yield

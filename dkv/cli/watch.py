@@ -5,6 +5,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+lazy import logging
 
 import click
 
@@ -95,8 +96,6 @@ def _show_json(event: WatchEvent) -> None:
 @contextmanager
 def _reporting_trouble(events: Watch) -> Iterator[None]:
     """Report on standard error when the watch stalls and recovers. Otherwise it would look as if no key changed."""
-    import logging  # Imported late, so that other commands start faster.
-
     ended = threading.Event()
     logger = logging.getLogger("dkv.client")
     was_disabled, logger.disabled = logger.disabled, True  # It would report the same outage again.

@@ -4,6 +4,7 @@ import math
 import re
 from collections.abc import Mapping
 from typing import Any
+lazy import difflib
 
 import click
 
@@ -61,8 +62,6 @@ class CommandsByTask(click.Group):
         """Suggest the nearest commands for a typo. click's own suggestions miss commands that load lazily."""
         name = args[0]
         if not (context.resilient_parsing or name.startswith("-") or self.get_command(context, name)):
-            import difflib  # Imported late, so that commands start faster.
-
             close = " or ".join(map(repr, difflib.get_close_matches(name, self.list_commands(context))))
             context.fail(f"No such command {quoted(name)}." + (f" Did you mean {close}?" if close else ""))
         return super().resolve_command(context, args)

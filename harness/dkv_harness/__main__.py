@@ -4,14 +4,15 @@ import gc
 import sys
 from typing import Any
 
-from dkv_harness.cli.main import verbs
-from dkv_harness.errors import explained
-from dkv_harness.runtime import signals, terminal
+gc.disable()  # Collections during the imports would find nothing. ``verbs`` enables them again.
+
+from dkv_harness.cli.main import verbs  # noqa: E402
+from dkv_harness.errors import explained  # noqa: E402
+from dkv_harness.runtime import signals, terminal  # noqa: E402
 
 
 def main() -> None:
     """Run the subcommand that the command line names, and exit with its exit code."""
-    gc.freeze()  # The objects of the imports are spared all later collections, such as those at exit.
     terminal.prepare()
     signals.install()
     code: Any = 0

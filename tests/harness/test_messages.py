@@ -15,6 +15,8 @@ import dkv_harness
 import pytest
 from dkv_harness.cli.main import verbs
 
+from tests.harness.subcommands import SUBCOMMANDS
+
 ROOT = Path(dkv_harness.__file__).parent
 OPTION = re.compile(r'(?<![\w-])(?<!var\()(?<!style=")--[a-z][a-z-]*[a-z](?![a-z-])')
 """An option, but not a variable of CSS, nor a prefix of options such as ``--dkv-``."""
@@ -49,7 +51,7 @@ VERBS = {
     "workloads": ("chaos",),
 }
 """Part of the harness → whose users read its messages; of all others, those who start and break clusters."""
-CLUSTERS = tuple(name for name in verbs.commands if name not in {verb for named in VERBS.values() for verb in named})
+CLUSTERS = tuple(name for name in SUBCOMMANDS if name not in {verb for named in VERBS.values() for verb in named})
 LOCUST = {"--exit-code-on-error", "--headless", "--host", "--json", "--processes", "--web-login"}
 """Flags of its own that messages of the load test, and the verb that tells where it is, may name."""
 DOCKER = {"--device"}
@@ -68,7 +70,7 @@ def options_of(names: tuple[str, ...]) -> set[str]:
     return group.union(
         option
         for name in names
-        for parameter in verbs.commands[name].params
+        for parameter in SUBCOMMANDS[name].params
         for option in (*parameter.opts, *parameter.secondary_opts, "--help")
     )
 
@@ -93,10 +95,10 @@ def unknown(text: str, readers: tuple[str, ...]) -> list[str]:
     """Options and verbs that this message names and its readers do not have."""
     found = []
     for verb, rest in COMMAND.findall(text):
-        if verb in verbs.commands:
+        if verb in SUBCOMMANDS:
             found += [f"{verb} {option}" for option in set(OPTION.findall(rest)) - options_of((verb,))]
-    found += [verb for verb in re.findall(r"`?dkv-harness ([a-z]+)", text) if verb not in verbs.commands]
-    outside = COMMAND.sub(lambda match: "" if match[1] in verbs.commands else match[0], text)
+    found += [verb for verb in re.findall(r"`?dkv-harness ([a-z]+)", text) if verb not in SUBCOMMANDS]
+    outside = COMMAND.sub(lambda match: "" if match[1] in SUBCOMMANDS else match[0], text)
     return found + sorted(set(OPTION.findall(outside)) - options_of(readers) - DOCKER)
 
 

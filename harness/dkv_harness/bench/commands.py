@@ -60,6 +60,7 @@ from dkv_harness.results.measurements import Cell
 from dkv_harness.results.recording import RunFiles
 from dkv_harness.runtime import signals
 from dkv_harness.runtime.conditions_text import conditions_in
+lazy from dkv_harness.bench import summary
 
 PACKAGES = ("dkv", "dkv_harness")
 
@@ -405,8 +406,6 @@ def _conclude(out: Path, tolerance: float | None, as_json: bool) -> BenchExit:
 
     Returns the exit code. With a ``tolerance``, the code says whether this build is slower than that allows.
     """
-    from dkv_harness.bench import summary
-
     rows = []
     written = False
     try:

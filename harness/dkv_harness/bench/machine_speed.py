@@ -17,6 +17,7 @@ from dkv_harness.generators.dialects import DkvDialect
 from dkv_harness.results.measurements import Cell
 from dkv_harness.results.recording import Recording, RunFiles
 from dkv_harness.results.statistics import Spread, spread
+lazy from dkv_harness.bench import bare_server
 
 MANIFEST_KEY = "bare_http_per_s"
 """The key in a run's manifest for the machine's speed, which is measured before each workload.
@@ -65,8 +66,6 @@ async def calibrating(files: RunFiles) -> AsyncIterator[Callable[[], Awaitable[N
 
 @asynccontextmanager
 async def _running_bare_server() -> AsyncIterator[str]:
-    from dkv_harness.bench import bare_server  # Imported late: only this measurement needs aiohttp.
-
     child = ChildProcess("the bare server, by which this machine is measured,", bare_server.serve, HOST)
     try:
         yield f"{HOST}:{await child.receive_async(int)}"

@@ -8,6 +8,11 @@ from statistics import median
 from typing import Any, Protocol
 
 import msgspec
+lazy from rich import box
+lazy from rich.console import Group
+lazy from rich.live import Live
+lazy from rich.spinner import Spinner
+lazy from rich.table import Table
 
 from dkv_harness.bench import matrix
 from dkv_harness.results import statistics
@@ -118,11 +123,6 @@ class ScreenProgress:
         self._show()
 
     def _show(self) -> None:
-        from rich import box
-        from rich.console import Group
-        from rich.spinner import Spinner
-        from rich.table import Table
-
         systems, rows = medians(self._samples, self._figures)
         table = Table("medians so far", *systems, box=box.SIMPLE_HEAD, show_edge=False)
         for row in rows:
@@ -136,7 +136,5 @@ def showing_progress(*, as_json: bool) -> Iterator[Progress]:
     if as_json or not sys.stdout.isatty():
         yield LineProgress(as_json=as_json)
         return
-    from rich.live import Live
-
     with Live(refresh_per_second=8) as live:
         yield ScreenProgress(live)

@@ -9,6 +9,11 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+lazy from rich.console import Console
+lazy from rich.live import Live
+lazy from rich.table import Table
+lazy from rich.text import Text
+
 from dkv.notation import counted
 from dkv_harness.chaos.run import Progress
 from dkv_harness.experiment.command import STYLE
@@ -75,9 +80,6 @@ def watching(*, as_json: bool) -> Iterator[Watch]:
         if as_json:
             yield lambda _: None
         elif sys.stderr.isatty():
-            from rich.console import Console
-            from rich.live import Live
-
             with Live(console=Console(stderr=True), transient=True, auto_refresh=False) as live:
                 yield lambda progress: live.update(_lines(progress), refresh=True)
         else:
@@ -102,9 +104,6 @@ class _Sparse:
 
 
 def _lines(progress: Progress) -> Any:
-    from rich.table import Table
-    from rich.text import Text
-
     counts = progress.counts
     done = counts["ok"] + counts["fail"]
     rate = done / progress.elapsed_s if progress.elapsed_s > 0 else 0.0

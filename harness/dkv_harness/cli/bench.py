@@ -14,6 +14,7 @@ from dkv.runtime.command_line import Time, output_option
 from dkv_harness.cli.options import Tolerance, flush_option, port_offset_option, round_trip_option
 from dkv_harness.errors import Refused, how_to_install
 from dkv_harness.exits import ended, wants_json
+lazy from dkv_harness.bench import commands
 
 MATRICES = ("quick", "ycsb", "full", "builds", "shards", "events", "none")
 LOADTESTS = Path(__file__).parent.parent / "load" / "dkv_users.py"
@@ -169,7 +170,6 @@ def bench(context: click.Context, /, output: str | None, **options: Any) -> None
 
     An interrupted run keeps its partial results. --into completes or extends a run of the same machine and commit.
     """
-    from dkv_harness.bench import commands  # Imported late, so that the other subcommands start quickly.
 
     def work(as_json: bool) -> int:
         if not linux.has_timers():

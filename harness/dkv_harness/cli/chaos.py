@@ -19,6 +19,9 @@ from dkv_harness.cli.options import node_options, port_offset_option
 from dkv_harness.cluster.configuration.layout import GROUPS_MAX, PER_NODE
 from dkv_harness.exits import ended, wants_json
 from dkv_harness.faults.plan.workloads import WORKLOADS
+lazy from dkv_harness.chaos import commands
+lazy from dkv_harness.cli.examination import examine
+lazy from dkv_harness.faults.catalog import KINDS
 
 PLANNED = (
     "nodes",
@@ -103,8 +106,6 @@ class ChaosCommand(click.Command):
     """The click class of ``chaos``. Its help groups the options under headings, and lists all workloads and faults."""
 
     def format_options(self, context: click.Context, formatter: click.HelpFormatter) -> None:
-        from dkv_harness.faults.catalog import KINDS  # Imported late, so that the other subcommands start quickly.
-
         rows = {each.opts[0]: row for each in self.get_params(context) if (row := each.get_help_record(context))}
         sections = {heading: [*map(rows.pop, flags.split())] for heading, flags in HEADINGS.items()}
         sections["Other options"] = [*rows.values()]
@@ -356,13 +357,9 @@ def chaos(context: click.Context, /, output: str | None, **options: Any) -> None
     options |= {name: None for name in varied if context.get_parameter_source(name) is ParameterSource.DEFAULT}
 
     def work(as_json: bool) -> int:
-        # A budget includes the import below, which takes seconds on a busy machine.
+        # A budget includes the lazy import of ``commands``, which takes seconds on a busy machine.
         began_s = float(os.environ.setdefault(BEGAN, str(time.monotonic())))
         try:
-            from dkv_harness.chaos import (
-                commands,  # Imported late, so that the other subcommands start quickly.
-            )
-
             return commands.chaos(as_json=as_json, began_s=began_s, **options)
         finally:
             del os.environ[BEGAN]
@@ -402,8 +399,6 @@ def doctor(context: click.Context, /, output: str | None, port_offset: int) -> N
     """
 
     def work(as_json: bool) -> int:
-        from dkv_harness.cli.examination import examine  # Imported late: it loads as much as `chaos` does.
-
         return examine(as_json=as_json, port_offset=port_offset)
 
     ended(work, wants_json(context, output))

@@ -1,7 +1,5 @@
 """The subcommand ``check``: judges histories of operations, recorded by this testbed or by other tools."""
 
-from __future__ import annotations
-
 import gc
 import json
 import pkgutil
@@ -9,17 +7,18 @@ import sys
 import traceback
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from dkv.errors import exit_codes
 from dkv.runtime.command_line import output_option
 from dkv_harness.exits import Results, ended, wants_json
-
-if TYPE_CHECKING:
-    from dkv_harness.checker.actions import Model
-    from dkv_harness.checker.meaning import Meaning
+lazy from dkv_harness.checker.actions import Model
+lazy from dkv_harness.checker.checker import STEPS_MAX
+lazy from dkv_harness.checker.custom import model_of
+lazy from dkv_harness.checker.meaning import Meaning
+lazy from dkv_harness.cli import checking
 
 MODELS = (
     "register",
@@ -57,8 +56,6 @@ def _model(context: click.Context, parameter: click.Parameter, name: str | None)
         return name
     if ":" not in name:
         raise click.BadParameter(f"{name!r} is not one of {', '.join(MODELS)}, nor package.module:Class")
-    from dkv_harness.checker.custom import model_of
-
     sys.path.append(str(Path.cwd()))
     try:
         return model_of(pkgutil.resolve_name(name)())
@@ -157,9 +154,6 @@ def check(
         )
 
     def work(as_json: bool) -> int:
-        from dkv_harness.checker.checker import STEPS_MAX  # Imported late, so that other subcommands start quickly.
-        from dkv_harness.checker.meaning import Meaning
-
         first = None if initial is None else _value(initial)
         meaning = Meaning(model, nil == "unknown", first, initial_values, allow_negative_balances, promise)
         return _judge(files, meaning, steps or STEPS_MAX, page, picture, as_json)
@@ -171,8 +165,6 @@ def _judge(
     files: Sequence[Path], meaning: Meaning, steps: int, page: Path | None, picture: Path | None, as_json: bool
 ) -> int:
     """Judge each file, write the results, and return the exit code."""
-    from dkv_harness.cli import checking
-
     # Collect garbage rarely: a history is millions of long-lived objects without reference cycles.
     gc.set_threshold(1_000_000, 100, 100)
     verdicts = []

@@ -8,6 +8,8 @@ from dkv.errors import exit_codes
 from dkv.runtime.command_line import output_option
 from dkv_harness.cli.options import Tolerance
 from dkv_harness.exits import ended, wants_json
+lazy from dkv_harness.compare import commands
+lazy from dkv_harness.results.changes import Thresholds
 
 RUN = click.Path(exists=True, file_okay=False, path_type=Path)
 
@@ -64,8 +66,6 @@ def compare(
     runs = [before] if after is None else [before, after, *later]
     if len(runs) == 1 and out is None:
         raise click.UsageError("`compare` needs two or more runs, or --out to begin a history with one.")
-    from dkv_harness.compare import commands  # Imported late, so that the other subcommands start quickly.
-    from dkv_harness.results.changes import Thresholds
 
     def work(as_json: bool) -> int:
         thresholds = Thresholds(tolerance)

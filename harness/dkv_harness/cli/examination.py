@@ -6,11 +6,17 @@ If the machine allows network namespaces, the command restarts itself inside one
 import json
 import sys
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
 import msgspec
 import uvloop
+from rich import box
+from rich.cells import cell_len
+from rich.console import Console
+from rich.table import Table
+from rich.text import Text
 
 from dkv.errors import DoctorExit
 from dkv_harness.cli.doctor import (
@@ -26,7 +32,7 @@ from dkv_harness.cli.doctor import (
 )
 from dkv_harness.cluster.configuration.spec import ClusterSpec
 from dkv_harness.cluster.processes.process import module_command
-from dkv_harness.cluster.views.view import WIDE, View, print_fitting, table_of
+from dkv_harness.cluster.views.view import ENDLESS, WIDE, View
 from dkv_harness.experiment.target import build
 from dkv_harness.faults.injectors.network_kernel import KernelNetwork, enter_namespace, is_inside, obstacle
 from dkv_harness.interfaces import CLIENTS
@@ -76,9 +82,6 @@ def show(findings: Sequence[Finding], counts: dict[State, int], reason: str) -> 
     ``reason`` says why network faults cannot be injected through the kernel. It is printed once below the table instead
     of in every row.
     """
-    from rich.console import Console
-    from rich.text import Text
-
     console = Console(highlight=False, markup=False, emoji=False)
     if not console.is_terminal:
         console.width = WIDE
@@ -92,7 +95,30 @@ def show(findings: Sequence[Finding], counts: dict[State, int], reason: str) -> 
         }
         for finding in findings
     ]
-    print_fitting(console, (table_of(rows, columns, {"remark": REMARK}) for columns in _COLUMNS))
+    _print_fitting(console, (_table_of(rows, columns) for columns in _COLUMNS))
     console.print(", ".join(f"{count} {state}" for state, count in counts.items() if count))
     if reason:
         console.print(f"network faults through the kernel are not available: {clean(reason)}")
+
+
+def _print_fitting(console: Console, tables: Iterable[Table]) -> None:
+    """Print the first of these tables that fits. If none does, print the last in full and let the terminal wrap it."""
+    for table in tables:
+        needed = console.measure(table, options=console.options.update(max_width=ENDLESS)).minimum
+        if needed <= console.width:
+            break
+    room, console.width = console.width, max(console.width, needed)
+    console.print(table)
+    console.width = room
+
+
+def _table_of(rows: Sequence[Mapping[str, Any]], columns: Sequence[str]) -> Table:
+    """Return a table of these columns. Each row maps a column to a string or a rich text. Only the remark may wrap."""
+    table = Table(box=box.SIMPLE_HEAD, padding=(0, 2, 0, 0), show_edge=False)
+    for column in columns:
+        longest = max(cell_len(str(cell)) for cell in (column, *(row[column] for row in rows)))
+        wraps = column == "remark"
+        table.add_column(column, no_wrap=not wraps, min_width=REMARK if wraps else longest)
+    for row in rows:
+        table.add_row(*(row[column] for column in columns))
+    return table

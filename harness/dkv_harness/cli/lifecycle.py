@@ -33,6 +33,7 @@ from dkv_harness.cluster.views.view import View
 from dkv_harness.errors import HarnessError, Refused, UsageError
 from dkv_harness.runtime import linux
 from dkv_harness.survey.survey import Survey
+lazy from dkv_harness.systems.supervised import adapted_cluster
 
 
 @verb("up", "5 --detach")
@@ -139,8 +140,6 @@ def _system_for(run_dir: RunDir, asked: str | None) -> str:
 
 
 def _up_adapted(view: View, run_dir: RunDir, spec: ClusterSpec, *, detach: bool) -> None:
-    from dkv_harness.systems.supervised import adapted_cluster
-
     context = click.get_current_context()
     for option in context.command.params:
         if (

@@ -10,6 +10,7 @@ from dkv.runtime.command_line import output_option
 from dkv_harness.cli.options import Tolerance, port_offset_option, production_option
 from dkv_harness.errors import Refused, how_to_install
 from dkv_harness.exits import ended, wants_json
+lazy from dkv_harness.measure import commands
 
 
 @click.command("measure", epilog=exit_codes("dkv-harness measure"))
@@ -113,8 +114,6 @@ def measure(
     def work(as_json: bool) -> int:
         if missing := [package for package in ("hdrh", "locust", "matplotlib") if find_spec(package) is None]:
             raise Refused(f"`measure` cannot run without {' and '.join(missing)}: {how_to_install('load')}")
-        from dkv_harness.measure import commands  # Imported late, so that the other subcommands start quickly.
-
         return commands.measure(
             vary=vary,
             fixed=fixed,

@@ -10,6 +10,7 @@ from dkv.errors import exit_codes
 from dkv.runtime.command_line import output_option
 from dkv_harness.errors import HarnessError, in_words
 from dkv_harness.exits import wants_json
+lazy from dkv_harness.report import files
 
 
 @click.command("report", epilog=exit_codes("dkv-harness"))
@@ -23,8 +24,6 @@ def report(context: click.Context, run: Path, output: str | None) -> None:
     Example:
       dkv-harness report runs/nightly
     """
-    from dkv_harness.report import files  # Imported late, so that the other subcommands start quickly.
-
     as_json = wants_json(context, output)
     try:
         with in_words():

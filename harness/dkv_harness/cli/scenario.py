@@ -10,6 +10,7 @@ from dkv.runtime.command_line import output_option
 from dkv_harness.cli.options import node_options, port_offset_option
 from dkv_harness.cluster.configuration.layout import GROUPS_MAX
 from dkv_harness.exits import ended, wants_json
+lazy from dkv_harness.chaos.scenarios import commands
 
 
 @click.command("scenario", epilog=exit_codes("dkv-harness scenario"))
@@ -62,8 +63,6 @@ def scenario(context: click.Context, /, output: str | None, **options: Any) -> N
         raise click.UsageError("--replicas is for a cluster with several --groups.")
 
     def work(as_json: bool) -> int:
-        from dkv_harness.chaos.scenarios import commands
-
         return commands.scenario(as_json=as_json, **options)
 
     ended(work, wants_json(context, output))

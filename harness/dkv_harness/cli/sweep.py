@@ -9,6 +9,7 @@ from dkv.errors import exit_codes
 from dkv.runtime.command_line import output_option
 from dkv_harness.cli.options import flush_option, port_offset_option
 from dkv_harness.exits import ended, wants_json
+lazy from dkv_harness.chaos.sweep import commands
 
 
 @click.command("sweep", epilog=exit_codes("dkv-harness sweep"))
@@ -60,10 +61,6 @@ def sweep(context: click.Context, /, output: str | None, **options: Any) -> None
     """
 
     def work(as_json: bool) -> int:
-        from dkv_harness.chaos.sweep import (
-            commands,  # Imported late, so that the other subcommands start quickly.
-        )
-
         return commands.sweep(as_json=as_json, **options)
 
     ended(work, wants_json(context, output))

@@ -3,15 +3,13 @@
 It gives all of them the same options, help and exit codes.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 import random
 import sys
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -25,9 +23,7 @@ from dkv_harness.cluster.selectors import ROLES
 from dkv_harness.cluster.verbs import commands
 from dkv_harness.cluster.views.view import View
 from dkv_harness.errors import HarnessError, Refused, in_words
-
-if TYPE_CHECKING:
-    from dkv_harness.systems.supervised.adapted_cluster import AdaptedCluster
+lazy from dkv_harness.systems.supervised.adapted_cluster import AdaptedCluster
 
 SELECTOR = f"SELECTOR: names (n1 or n1,n2), or {', '.join(ROLES)}, or leader:3 for the leader of group 3."
 
@@ -107,10 +103,6 @@ def adapted_cluster_in(run_dir: RunDir, say: Say = lambda _: None) -> AdaptedClu
     """Return the run directory's cluster if it is of a system other than dkv, and else None."""
     if _system_in(run_dir) == DKV or (roster := run_dir.load()) is None:
         return None
-    from dkv_harness.systems.supervised.adapted_cluster import (
-        AdaptedCluster,  # Late, so that verbs on dkv start faster.
-    )
-
     return AdaptedCluster(run_dir, roster, random.Random(), say)
 
 

@@ -17,6 +17,7 @@ from dkv_harness.cluster.views.view import View
 from dkv_harness.errors import Refused
 from dkv_harness.runtime import terminal
 from dkv_harness.survey.survey import serves
+lazy from dkv_harness.live import screen, server
 
 LOG_LINES = 100
 
@@ -38,8 +39,6 @@ def status(view: View, run_dir: RunDir) -> None:
 @click.option("--once", is_flag=True, help="Measure for two seconds, print the screen once, and exit.")
 def top(view: View, run_dir: RunDir, once: bool) -> None:
     """Show the cluster live in the terminal, until q or Ctrl-C."""
-    from dkv_harness.live import screen
-
     screen.top(run_dir, view, adapted_cluster_in, once=once)
 
 
@@ -59,8 +58,6 @@ def ui(view: View, run_dir: RunDir, port: int, bind: str) -> None:
     The page plots the leaders, the throughput and p99 on one time axis. Its buttons run the commands that break, heal,
     add, restart and remove nodes. The cluster keeps running afterwards, also the nodes that were added.
     """
-    from dkv_harness.live import server
-
     options = [] if run_dir.path == rundir.find(None).path else ["--dir", str(run_dir.path)]
     server.ui(run_dir, view, port, options, bind, adapted_cluster_in)
 

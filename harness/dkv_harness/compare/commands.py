@@ -19,6 +19,7 @@ from dkv_harness.errors import Refused, UsageError, how_to_install
 from dkv_harness.exits import Results
 from dkv_harness.results import recording
 from dkv_harness.results.changes import DEFAULTS, Thresholds
+lazy from dkv_harness.compare import page
 
 PAGE = "report.html"
 
@@ -98,8 +99,6 @@ def _page_path(out: Path) -> Path:
 
 
 def _write_page(path: Path, found: History, runs: Sequence[Path]) -> None:
-    from dkv_harness.compare import page  # Imported late, because it needs the extra `load`.
-
     reports = [_link(path, run / PAGE) for run in runs]
     path.parent.mkdir(parents=True, exist_ok=True)
     recording.write_atomically(path, page.render(found, reports).encode(errors="backslashreplace"))

@@ -8,6 +8,10 @@ from typing import Any
 
 import msgspec
 import uvloop
+lazy from rich import box
+lazy from rich.console import Console
+lazy from rich.table import Table
+lazy from rich.text import Text
 
 from dkv.notation import counted
 from dkv_harness.cluster.views.view import WIDE
@@ -75,11 +79,6 @@ def summary(
     path: Path, verdict: Verdict, report: Path | None, commands: Sequence[str], tries: int | None = None
 ) -> None:
     """Print the checks, the statistics, the verdict and the commands to type next."""
-    from rich import box
-    from rich.console import Console
-    from rich.table import Table
-    from rich.text import Text
-
     console = Console(highlight=False, markup=False, emoji=False)
     if not console.is_terminal:
         console.width = WIDE

@@ -21,7 +21,7 @@ from rich.text import Text
 from dkv.notation import counted
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.views import placement
-from dkv_harness.cluster.views.columns import CELLS, NUMBERS
+from dkv_harness.cluster.views.columns import CELLS, padded
 from dkv_harness.cluster.views.view import View
 from dkv_harness.errors import Refused, UsageError
 from dkv_harness.live.dashboard import Card, Condition, Dashboard, rate
@@ -69,10 +69,10 @@ def table(dashboard: Dashboard, width: int, rows_max: int) -> list[Text]:
     log = LOG if width >= WIDE else 0
     timeline = max(TIMELINE_MIN, width - sum(sizes.values()) - 2 * len(sizes) - (log + 2 if log else 0))
     whose = "group 1" if dashboard.placement else "leader"
-    head = ["  ".join(_padded(title, title, sizes) for title in cells), f"{whose}, {KEPT_S / 60:g} minutes"]
+    head = ["  ".join(padded(title, title, sizes) for title in cells), f"{whose}, {KEPT_S / 60:g} minutes"]
     lines = [Text("  ".join([head[0], *([f"{'log':<{log}}"] if log else []), head[1]]), "dim")]
     for row, card in enumerate(shown):
-        line = Text("  ".join(_padded(title, column[row], sizes) for title, column in cells.items()))
+        line = Text("  ".join(padded(title, column[row], sizes) for title, column in cells.items()))
         line.stylize(CONDITION_STYLE.get(card.standing) or term_style(card.term or 0))
         if card.leads:
             line.stylize("bold reverse")
@@ -92,11 +92,6 @@ def visible(text: str) -> str:
 def term_style(term: int) -> str:
     """Return the colour of a term."""
     return TERM_STYLES[term % len(TERM_STYLES)]
-
-
-def _padded(title: str, text: str, sizes: dict[str, int]) -> str:
-    room = " " * (sizes[title] - cell_len(text))
-    return room + text if title in NUMBERS else text + room
 
 
 def _log(dashboard: Dashboard, card: Card, size: int) -> Text:

@@ -5,18 +5,13 @@ the handler cancels the loop's main task, and ``run`` raises KeyboardInterrupt a
 Ctrl-C, but not in a shell's background job, where SIGINT is ignored.
 """
 
-from __future__ import annotations
-
 import signal
 import sys
 import time
 from collections.abc import Callable, Coroutine
 from types import FrameType, TracebackType
-from typing import TYPE_CHECKING, Any
-
-if TYPE_CHECKING:
-    import asyncio
-
+from typing import Any
+lazy import asyncio
 
 ECHO_S = 1.0
 """A signal this soon after the previous one is ignored, because `timeout` and a closing terminal each send two."""
@@ -56,8 +51,6 @@ def _interrupt(number: int, frame: FrameType | None) -> None:
 
 def run[T](work: Coroutine[Any, Any, T], loop_factory: Callable[[], asyncio.AbstractEventLoop] | None = None) -> T:
     """Run ``work`` on a new loop, as ``asyncio.run`` does. Raises KeyboardInterrupt if a signal ended it."""
-    import asyncio  # Most commands have no loop, and this import would be a fifth of their start.
-
     global _cancel
     tasks: list[asyncio.Task[Any]] = []
 

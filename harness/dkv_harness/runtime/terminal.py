@@ -15,6 +15,8 @@ import unicodedata
 from collections.abc import Sequence
 from typing import Any, TextIO
 
+lazy from rich.cells import cell_len
+
 JOINERS = "\u200c\u200d"
 """The zero-width joiners, which are kept because they are part of words and emoji."""
 MISTAKABLE = re.compile(r"[+-]?[\d.]+([eE][+-]?\d+)?|true|false|null|nil|nothing|\s.*|.*\s|.*\".*|", re.DOTALL)
@@ -47,8 +49,6 @@ def bare(text: str) -> str:
 
 def table(rows: Sequence[Sequence[str]], numbers_from: int = 99) -> list[str]:
     """Format rows as lines of aligned, escaped columns. Columns from ``numbers_from`` on are aligned right."""
-    from rich.cells import cell_len  # It knows combining marks and characters of double width.
-
     cells = [[clean(cell) for cell in row] for row in rows]
     if not cells:
         return []

@@ -15,6 +15,10 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+lazy from rich import box
+lazy from rich.console import Console
+lazy from rich.table import Table
+lazy from rich.text import Text
 
 from dkv.notation import counted
 from dkv_harness.chaos.sweep import findings
@@ -162,11 +166,6 @@ def _progress_printer(planned: int) -> Callable[[Finding], None]:
 
 
 def _show(verdict: Verdict, done: Sequence[Finding], guilty: Finding | None, last: Sequence[str]) -> None:
-    from rich import box
-    from rich.console import Console
-    from rich.table import Table
-    from rich.text import Text
-
     console = Console(highlight=False, markup=False, emoji=False)
     if not console.is_terminal:
         console.width = WIDE

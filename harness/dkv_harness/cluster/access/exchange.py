@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from dkv_harness.runtime.awake_clock import is_heard
+lazy from dkv.runtime.certificates import trusting
 
 ADVICE_AS_COMMANDS = {
     "POST /leave to it, or transfer its leadership first": "use `dkv-harness leave`, or `dkv-harness transfer` first",
@@ -112,8 +113,6 @@ def _connection(address: str, timeout_s: float, tls: ssl.SSLContext | None) -> h
 
 @lru_cache(maxsize=8)
 def _trusting(authority: str) -> ssl.SSLContext:
-    from dkv.runtime.certificates import trusting  # Imported late, because only a cluster with TLS needs it.
-
     return trusting(pem=authority)
 
 

@@ -12,6 +12,7 @@ from functools import lru_cache
 from typing import Any
 
 import msgspec
+lazy import psutil
 
 from dkv_harness.cluster.access import security
 from dkv_harness.cluster.access.exchange import Caller, Credentials, KeptConnections, Reply, body_of, get_all
@@ -154,8 +155,6 @@ def state_of(node: dict[str, Any]) -> State:
 
 def is_paused(pid: int) -> bool:
     """Whether the process is stopped by SIGSTOP."""
-    import psutil  # Imported late: it takes 60 ms of CPU time, which starting nodes need more.
-
     try:
         return bool(_process(pid).status() == psutil.STATUS_STOPPED)
     except psutil.Error:
@@ -168,15 +167,11 @@ def _process(pid: int) -> Any:
 
     Creating the object costs more than querying it, and status polls query it many times a second.
     """
-    import psutil
-
     return psutil.Process(pid)
 
 
 def with_usage(found: Survey) -> Survey:
     """Return the cluster's status with each process's memory and CPU use added. This takes CPU_SAMPLE_S."""
-    import psutil
-
     members = {member.name: member for member in found.members}
     watched = {}
     for member in found.members:

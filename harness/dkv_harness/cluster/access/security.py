@@ -2,7 +2,6 @@
 
 import fcntl
 import os
-import secrets
 import shlex
 import socket
 import ssl
@@ -10,6 +9,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
+lazy import secrets
 
 from dkv.protocol.auth import first_token_in
 from dkv_harness.cluster.access.exchange import Credentials

@@ -19,12 +19,12 @@ import errno
 import fcntl
 import os
 import socket
-import tempfile
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import ExitStack, closing
 from io import FileIO
 from pathlib import Path
 from typing import NamedTuple
+lazy import tempfile
 
 from dkv_harness.errors import Refused, UsageError
 from dkv_harness.runtime import linux

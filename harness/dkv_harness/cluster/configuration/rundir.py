@@ -20,13 +20,13 @@ import base64
 import fcntl
 import os
 import re
-import secrets
-import shutil
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
+lazy import secrets
+lazy import shutil
 
 from dkv_harness.cluster.configuration import roster as rosters
 from dkv_harness.cluster.configuration.roster import Roster

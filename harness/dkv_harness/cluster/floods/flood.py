@@ -17,6 +17,7 @@ import msgspec
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.processes.child_process import ChildProcess, death
 from dkv_harness.errors import HarnessError, Refused, UsageError
+lazy from dkv_harness.cluster.floods import flood_load
 
 STEADY_KINDS = ("batches", "values", "scans", "gets")
 KINDS = (*STEADY_KINDS, "bursts")
@@ -90,10 +91,6 @@ class Flood:
     """
 
     def __init__(self, run_dir: RunDir, kind: str, in_flight: int, first: str) -> None:
-        from dkv_harness.cluster.floods import (
-            flood_load,  # Imported late: no other command needs uvloop and the client.
-        )
-
         self._path = run_dir.flood(f"{in_flight}-{kind}-{uuid.uuid4().hex[:8]}")
         self._job = flood_load.Job(kind, in_flight, str(run_dir.path), first, str(self._path))
         self._ticks: list[flood_load.Tick] = []

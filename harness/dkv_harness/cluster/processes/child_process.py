@@ -14,15 +14,15 @@ methods import asyncio, because that import would account for a fifth of the sta
 import os
 import pkgutil
 import select
-import subprocess
 import sys
-import tempfile
 import threading
 import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
+lazy import subprocess
+lazy import tempfile
 
 import msgspec
 

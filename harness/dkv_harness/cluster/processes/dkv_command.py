@@ -1,8 +1,8 @@
 """Runs the ``dkv`` command, so that the testbed administers a cluster with the same tool as a human operator."""
 
 import os
-import subprocess
 from pathlib import Path
+lazy import subprocess
 
 from dkv_harness.cluster.processes.process import module_command, without_settings
 from dkv_harness.errors import Refused, Undecided, describe_exit

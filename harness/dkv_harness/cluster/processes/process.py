@@ -1,10 +1,10 @@
 """Helpers for starting the testbed's child processes: their command line, environment, and exit with the parent."""
 
 import os
-import subprocess
 import sys
 from collections.abc import Callable, Mapping
 from pathlib import Path
+lazy import subprocess
 
 from dkv_harness.runtime import linux
 

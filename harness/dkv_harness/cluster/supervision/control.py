@@ -6,11 +6,11 @@ A request and its reply are one JSON line each, on a unix socket in the run dire
 import json
 import os
 import socket
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
+lazy import tempfile
 
 from dkv.runtime import linux
 from dkv_harness.cluster.configuration.rundir import RunDir

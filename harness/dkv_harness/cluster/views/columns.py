@@ -6,6 +6,7 @@ To add a column, give ``NodeRow`` a field, fill it in ``node_row``, and add its 
 from collections.abc import Callable
 
 import msgspec
+from rich.cells import cell_len
 
 from dkv_harness.survey.gossip import described
 from dkv_harness.survey.status import NodeStatus
@@ -79,3 +80,9 @@ CELLS: dict[str, Callable[[NodeRow], str]] = {
     **NUMBERS,
 }
 """Every column by its title, with the function that formats its cell."""
+
+
+def padded(title: str, text: str, sizes: dict[str, int]) -> str:
+    """Pad a cell to the width of its column. Numbers are aligned right."""
+    room = " " * (sizes[title] - cell_len(text))
+    return room + text if title in NUMBERS else text + room

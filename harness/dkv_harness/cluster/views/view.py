@@ -1,22 +1,25 @@
 """The output of the subcommands: tables and sentences for a terminal, JSON lines for programs, and the nodes' logs.
 
-rich is imported only when it is needed, so that the import takes no CPU time from the nodes of a starting cluster.
+rich's console is imported only for a terminal, because it takes a sixth of a command's time.
 """
 
 import json
 import os
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, BinaryIO
 
 import msgspec
+lazy from rich.cells import cell_len
+lazy from rich.console import Console
+lazy from rich.text import Text
 
 from dkv_harness.cluster.access.links import Broken
 from dkv_harness.cluster.cluster import Say
 from dkv_harness.cluster.configuration.rundir import RunDir
-from dkv_harness.cluster.views.columns import CELLS, NUMBERS, node_row
+from dkv_harness.cluster.views.columns import CELLS, node_row, padded
 from dkv_harness.cluster.views.placement import legend, lines, placement
 from dkv_harness.errors import HarnessError
 from dkv_harness.runtime.terminal import clean
@@ -24,8 +27,8 @@ from dkv_harness.survey.gossip import Stranger, described
 from dkv_harness.survey.survey import Health, Member, State, Survey, health
 from dkv_harness.survey.wording import document, headline, versions
 
-_STATE_STYLE: dict[State, str | None] = {
-    State.RUNNING: None,
+_STATE_STYLE: dict[State, str] = {
+    State.RUNNING: "",
     State.PAUSED: "yellow",
     State.STOPPED: "dim",
     State.KILLED: "red",
@@ -57,7 +60,7 @@ _NARROW = (
     ("name", "state", "role", "address"),
 )
 """Smaller sets of columns for narrow terminals. Names and addresses are never cut."""
-_NONE_WRAPPED: Mapping[str, int] = {}
+_GAP = "   "
 
 
 class View:
@@ -86,27 +89,14 @@ class View:
         if self.as_json:
             self.line(_state(survey, broken))
             return
-        from rich.console import Console
-        from rich.text import Text
-
-        console = Console(highlight=False)
-        if not console.is_terminal:
-            console.width = ENDLESS
-        console.print(Text(headline(survey), style=_HEALTH_STYLE[health(survey)]))
-        for sentence in broken.sentences() if broken else ():
-            console.print(Text(sentence, style="bold magenta"))
-        rows = [_cells(survey, member) for member in survey.members]
-        print_fitting(console, (table_of(rows, columns) for columns in (_COLUMNS, *_NARROW)))
-        for line, style in _groups(survey):
-            console.print(Text(clean(line), style=style))
-        if running := versions(survey):
-            console.print(Text(clean(running), style="dim"))
-        for name in survey.removed:
-            console.print(Text(f"{name} was removed from the cluster; `dkv-harness remove {name}` drops its row"))
-        for stranger in survey.strangers:
-            console.print(Text(_stranger_line(stranger), style="dim"))
-        for sentence in _autopilot_lines(survey):
-            console.print(Text(sentence, style="dim"))
+        if sys.stdout.isatty() or os.environ.get("FORCE_COLOR"):
+            console = Console(highlight=False)
+            for line, style in _status_lines(survey, broken, console.width):
+                console.print(Text(line, style=style))
+        else:
+            for line, _ in _status_lines(survey, broken, ENDLESS):
+                print(line)
+            sys.stdout.flush()
 
     def failed(self, error: HarnessError) -> None:
         """Print an error: on stderr, or with ``-o json`` as a document on stdout."""
@@ -135,22 +125,42 @@ class View:
         if self.as_json or not sys.stderr.isatty():
             yield lambda _: None
             return
-        from rich.console import Console
-
         console = Console(stderr=True)
         with console.status("starting", spinner="line" if console.options.ascii_only else "dots") as spinner:
             yield spinner.update
 
 
-def print_fitting(console: Any, tables: Iterable[Any]) -> None:
-    """Print the first of these tables that fits. If none does, print the last in full and let the terminal wrap it."""
-    for table in tables:
-        needed = console.measure(table, options=console.options.update(max_width=ENDLESS)).minimum
-        if needed <= console.width:
+def _status_lines(survey: Survey, broken: Broken | None, width: int) -> Iterator[tuple[str, str]]:
+    """Yield the lines of the cluster's status, each with its style."""
+    yield headline(survey), _HEALTH_STYLE[health(survey)]
+    for sentence in broken.sentences() if broken else ():
+        yield sentence, "bold magenta"
+    yield from _node_table(survey, width)
+    for line, style in _groups(survey):
+        yield clean(line), style
+    if running := versions(survey):
+        yield clean(running), "dim"
+    for name in survey.removed:
+        yield f"{name} was removed from the cluster; `dkv-harness remove {name}` drops its row", ""
+    for stranger in survey.strangers:
+        yield _stranger_line(stranger), "dim"
+    for sentence in _autopilot_lines(survey):
+        yield sentence, "dim"
+
+
+def _node_table(survey: Survey, width: int) -> Iterator[tuple[str, str]]:
+    """Yield the lines of the table of nodes, with as many columns as fit into ``width``."""
+    titles = {title: title for title in CELLS}
+    rows = [titles, *(_cells(survey, member) for member in survey.members)]
+    sizes = {title: max(cell_len(row[title]) for row in rows) for title in CELLS}
+    for columns in (_COLUMNS, *_NARROW):
+        head, *body = (_GAP.join(padded(title, row[title], sizes) for title in columns) for row in rows)
+        if cell_len(head) <= width:
             break
-    room, console.width = console.width, max(console.width, needed)
-    console.print(table)
-    console.width = room
+    yield head.rstrip(), "bold"
+    yield "─" * cell_len(head), ""
+    for member, line in zip(survey.members, body, strict=True):
+        yield line.rstrip(), "red" if member.damage else _STATE_STYLE[member.state]
 
 
 def _state(survey: Survey, broken: Broken | None) -> dict[str, Any]:
@@ -171,34 +181,12 @@ def _groups(survey: Survey) -> Iterator[tuple[str, str]]:
     yield from ((f"decided: {sentence}", "dim") for sentence in shown.decisions)
 
 
-def table_of(
-    rows: Sequence[Mapping[str, Any]], columns: Sequence[str], wrapped: Mapping[str, int] = _NONE_WRAPPED
-) -> Any:
-    """Return a rich table of these rows and columns.
-
-    Each row maps a column to a string or a rich text, and may have a "style". Only the columns in ``wrapped`` may wrap,
-    and ``wrapped`` gives the minimum width of each.
-    """
-    from rich import box
-    from rich.cells import cell_len
-    from rich.table import Table
-
-    table = Table(box=box.SIMPLE_HEAD, padding=(0, 2, 0, 0), show_edge=False)
-    for column in columns:
-        room = wrapped.get(column) or max(cell_len(str(cell)) for cell in (column, *(row[column] for row in rows)))
-        justify: Any = "right" if column in NUMBERS else "left"
-        table.add_column(column, justify=justify, no_wrap=column not in wrapped, min_width=room)
-    for row in rows:
-        table.add_row(*(row[column] for column in columns), style=row.get("style"))
-    return table
-
-
-def _cells(survey: Survey, member: Member) -> dict[str, str | None]:
+def _cells(survey: Survey, member: Member) -> dict[str, str]:
     row = node_row(survey, member)
-    cells = {title: cell(row) for title, cell in CELLS.items()}
+    cells = {title: clean(cell(row)) for title, cell in CELLS.items()}
     if member.state is State.DEAD:
         cells["state"] += f" ({member.exit_code})"
-    return {**cells, "style": "red" if member.damage else _STATE_STYLE[member.state]}
+    return cells
 
 
 def _autopilot_lines(survey: Survey) -> list[str]:

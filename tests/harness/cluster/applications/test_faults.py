@@ -3,12 +3,13 @@
 import math
 
 import pytest
-from dkv_harness.cli.main import verbs
 from dkv_harness.cluster.applications.faults import Fault, LinkFaults, replaced_by
 from dkv_harness.cluster.definitions.application_faults import APPLICATION_FAULTS, SLOW
 from dkv_harness.errors import UsageError
 from dkv_harness.experiment.event_list import check_names, parse_events
 from dkv_harness.fixtures.application import Application
+
+from tests.harness.subcommands import SUBCOMMANDS
 
 MEMBERS = ("n1", "n2", "n3")
 
@@ -57,7 +58,7 @@ def test_a_new_fault_command_replaces_earlier_commands_on_the_same_links(old, no
 def test_each_application_fault_exists_as_a_command_an_event_and_a_method(definition, selector):
     words = ["n7-web", *selector.split(), *["50ms"] * (definition is SLOW)]
     assert definition.read(words) == ("n7-web", selector or "all", 0.05 * (definition is SLOW))
-    assert verbs.commands[definition.name].make_context(definition.name, [*words])
+    assert SUBCOMMANDS[definition.name].make_context(definition.name, [*words])
     events = parse_events(" ".join([definition.name, *words]))
     check_names(events, [*MEMBERS])
     assert hasattr(Application, definition.name.removeprefix("app-").replace("-", "_"))

@@ -5,7 +5,6 @@ import math
 from dataclasses import replace
 
 import pytest
-from dkv_harness.cli.main import verbs
 from dkv_harness.cluster.configuration import roster
 from dkv_harness.cluster.configuration.layout import Layout
 from dkv_harness.cluster.configuration.spec import KEYWORDS, SWITCHES, ClusterSpec
@@ -13,11 +12,12 @@ from dkv_harness.errors import UsageError
 from dkv_harness.experiment.files import RunFiles, load_manifest, new_manifest
 
 from tests.harness.chaos.runs import planned
+from tests.harness.subcommands import SUBCOMMANDS
 
 
 @pytest.mark.parametrize("command", ["up", "chaos", "scenario"])
 def test_every_command_that_starts_nodes_has_all_node_options(command):
-    assert {*SWITCHES} <= {option.name for option in verbs.commands[command].params}
+    assert {*SWITCHES} <= {option.name for option in SUBCOMMANDS[command].params}
 
 
 def test_the_pytest_fixture_still_accepts_all_keyword_arguments_of_earlier_releases():

@@ -6,7 +6,6 @@ import shlex
 from dataclasses import replace
 
 import pytest
-from dkv_harness.cli.main import verbs
 from dkv_harness.cluster.access.active_faults import settings_of
 from dkv_harness.cluster.access.links import Broken
 from dkv_harness.cluster.definitions import arguments
@@ -21,6 +20,7 @@ from dkv_harness.faults.kinds.slow import kind_of
 from dkv_harness.fixtures.cluster import PytestCluster
 from dkv_harness.interfaces import Shape
 
+from tests.harness.subcommands import SUBCOMMANDS
 from tests.paths import ROOT
 
 
@@ -30,7 +30,7 @@ def has(interface: Interface, definition: Definition) -> bool:
     try:
         match interface:
             case Interface.COMMAND:
-                return bool(verbs.commands[name].make_context(name, shlex.split(definition.example)))
+                return bool(SUBCOMMANDS[name].make_context(name, shlex.split(definition.example)))
             case Interface.EVENT:
                 return parse_events(f"{name} {definition.example}")[0].definition is definition
             case Interface.FIXTURE:
@@ -95,7 +95,7 @@ def test_the_slowdown_faults_get_the_same_random_parameters_as_in_the_released_v
 
 def test_older_command_names_remain_aliases_of_the_new_names() -> None:
     for alias, name in {"cut": "one-way", "slow": "slow-link", "throttle": "slow-cpu"}.items():
-        assert verbs.commands[alias] is verbs.commands[name]
+        assert SUBCOMMANDS[alias] is SUBCOMMANDS[name]
         assert BY_NAME[alias] is BY_NAME[name]
         assert BY_NAME[name].verb == alias
 
@@ -148,5 +148,5 @@ def test_an_invalid_quantity_is_a_usage_error(quantity: arguments.Quantity, text
 
 @pytest.mark.parametrize("words", ["n1 -1h -o json", "-o json n1 -1h", "n1 -o json -- -1h"])
 def test_a_negative_clock_jump_is_parsed_as_an_argument_not_an_option(words: str) -> None:
-    given = verbs.commands["wall-jump"].make_context("wall-jump", words.split()).params
+    given = SUBCOMMANDS["wall-jump"].make_context("wall-jump", words.split()).params
     assert {"n1", "-1h", "json"} <= {*given.values()}
