@@ -14,9 +14,9 @@ import pytest
 from dkv_harness.faults.injectors.network_kernel import obstacle
 
 from tests.fork_server import ARGUMENTS_BYTES_MAX, SERVER, ForkingPopen, RealPopen
-from tests.system.locust_command import LOCUST, started, wait
-from tests.system.processes import eventually
+from tests.system.locust_command import LOCUST, started
 from tests.system.testbed import Testbed
+from tests.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="only Linux forks")]
 
@@ -88,7 +88,7 @@ def test_the_nodes_of_a_chaos_run_are_forked_into_networks_of_their_own(tmp_path
         pytest.skip(reason)
     flags = ("--nodes", "2", "--time", "60", "--faults", "none", "--network", "kernel")
     with started(tmp_path, sys.executable, "-m", "dkv_harness", "chaos", *flags) as run:
-        wait(lambda: run.poll() is not None or len(nodes_below(run.pid)) == 2)
+        eventually(lambda: run.poll() is not None or len(nodes_below(run.pid)) == 2)
         assert run.poll() is None, (tmp_path / "told").read_text()
         nodes = nodes_below(run.pid)
         assert len({os.readlink(f"/proc/{pid}/ns/net") for pid in (os.getpid(), run.pid, *nodes)}) == 4

@@ -11,7 +11,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
 
-from tests.system.processes import PATIENCE_S, eventually
+from tests.system.processes import PATIENCE_S
+from tests.waiting import eventually
 
 MONITORING = Path(__file__).parents[2] / "dkv" / "docs" / "monitoring"
 RULES = (MONITORING / "alerts.yml").read_text()

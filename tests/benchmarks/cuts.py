@@ -19,7 +19,8 @@ from dkv_harness.cluster.verbs import partitions
 from dkv.client import AsyncClient, Client
 from tests.benchmarks import callers
 from tests.system.haproxy import haproxy
-from tests.system.processes import PATIENCE_S, eventually
+from tests.system.processes import PATIENCE_S
+from tests.waiting import eventually
 
 RATE = 40
 KEYS = [f"shop/{number}" for number in range(23)]

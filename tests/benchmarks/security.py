@@ -38,7 +38,8 @@ import dkv
 from dkv.client import Client
 from tests.benchmarks import wrk
 from tests.pki import Pki
-from tests.system.processes import PATIENCE_S, Process, eventually
+from tests.system.processes import PATIENCE_S, Process
+from tests.waiting import eventually
 
 PLAIN = "plain"
 VARIANTS = (PLAIN, "plain again", "token", "TLS")

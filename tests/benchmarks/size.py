@@ -22,7 +22,7 @@ from dkv_harness.cluster.verbs import membership
 
 from dkv.client import AsyncClient, Client, Set
 from tests.benchmarks import callers
-from tests.system.processes import eventually
+from tests.waiting import eventually
 
 MB = 1e6
 SETTLE_S, IDLE_S = 30, 16

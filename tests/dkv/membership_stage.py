@@ -19,6 +19,7 @@ from dkv.leadership.followers import Followers
 from dkv.leadership.low_disk import LowDisk
 from dkv.leadership.transfers import Transfers
 from dkv.placement.reports import NodeReport
+from tests.waiting import until
 
 Inside = Any
 
@@ -167,18 +168,13 @@ class Cluster:
         await asyncio.sleep(0)
         return answer
 
-    async def until(self, condition: Callable[[], bool]) -> None:
-        async with asyncio.timeout(60):
-            while not condition():  # noqa: ASYNC110
-                await asyncio.sleep(0.001)
-
     async def admitted(self, *members: MemberInfo) -> None:
-        await self.until(lambda: {info.identity for info in members} <= set(self.replica.voters))
+        await until(lambda: {info.identity for info in members} <= set(self.replica.voters))
 
     async def looked(self) -> None:
         """The pilot has looked twice, hence once after whatever was before."""
         before = self.looks
-        await self.until(lambda: self.looks > before + 1)
+        await until(lambda: self.looks > before + 1)
 
     def alive(self, *members: MemberInfo) -> None:
         for info in members:

@@ -13,7 +13,8 @@ from typing import Any, NamedTuple
 
 from tests.hosts.examples import DEPLOY, Example, Launch
 from tests.hosts.network import PATH, Host, Network
-from tests.system.processes import PATIENCE_S, eventually
+from tests.system.processes import PATIENCE_S
+from tests.waiting import eventually
 
 IPV4, IPV6 = "192.0.2.", "2001:db8::"
 REST_PORT = 7400

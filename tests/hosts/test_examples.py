@@ -12,7 +12,7 @@ from tests import loopback
 from tests.hosts import examples
 from tests.hosts.network import NotAllowed
 from tests.hosts.site import IPV4, IPV6, Site, site_of
-from tests.system.processes import eventually
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

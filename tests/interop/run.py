@@ -12,7 +12,8 @@ from typing import Any
 
 from dkv.gossip.wire.encryption import Keyring, key_as_text
 from dkv.gossip.wire.particulars import Address
-from tests.dkv.gossip.agents import Process, Serf, Watch, members_in, serf, until
+from tests.dkv.gossip.agents import Process, Serf, Watch, members_in, serf
+from tests.waiting import until
 
 NODES, AGENTS = ("n1", "n2", "n3", "n4", "n5"), ("s1", "s2", "s3")
 WAIT_S = 120.0
@@ -32,7 +33,7 @@ class Node(Process):
 
     async def start(self) -> None:
         await super().start()
-        await until(self._ready, f"{self.name} ready")
+        await until(self._ready)
 
     def _ready(self) -> bool:
         for line in self.output.splitlines():
@@ -109,7 +110,7 @@ class Run:
         for name, member in self._members.items():
             self._watches[name] = Watch("monitor", "-log-level=info", f"-rpc-addr={member.rpc.host}:{member.rpc.port}")
             await self._watches[name].start()
-        await until(lambda: all(watch.output for watch in self._watches.values()), "monitors")
+        await until(lambda: all(watch.output for watch in self._watches.values()))
 
     async def _stay(self) -> None:
         began, looks = time.monotonic(), 0
@@ -133,7 +134,7 @@ class Run:
         await self._show("event", "from-dkv", "2", at="n2")
         for event in ("from-serf", "from-dkv"):
             heard = f'"{event}"'
-            await until(lambda heard=heard: all(heard in watch.output for watch in self._watches.values()), event)
+            await until(lambda heard=heard: all(heard in watch.output for watch in self._watches.values()))
         self._say("All eight delivered both events.")
         await self._show("query", "load", at="s2")
         await self._show("reachability", at="n3")

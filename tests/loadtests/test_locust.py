@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.locust_command import AFTER, wait
+from tests.system.locust_command import AFTER
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 
@@ -122,7 +123,7 @@ def test_a_run_continues_after_the_leader_dies_and_lists_the_failures_by_code(cl
     loads = tmp_path / "loads"
     until = f"open({str(loads)!r}, 'w').close() or (env.stats.num_failures and env.stats.num_requests > 500)"
     run = locust(cluster, "WriteHeavyUser", until=until)
-    wait(loads.exists)
+    eventually(loads.exists)
     harness(cluster, "kill", "leader")
     out, _ = run.communicate(timeout=RUN_S)
     harness(cluster, "start", "all")

@@ -28,7 +28,8 @@ from dkv.gossip.wire.packets import Envelope
 from dkv.gossip.wire.streams import encode_stream
 from dkv.net.handshake import NONCE_BYTES, Dialler
 from tests.pki import Pki
-from tests.system.processes import PATIENCE_S, Process, eventually
+from tests.system.processes import PATIENCE_S, Process
+from tests.waiting import eventually
 
 AT_ONCE = 100
 """The connections that are open together. Most of them are stalled."""

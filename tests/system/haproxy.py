@@ -9,7 +9,7 @@ from pathlib import Path
 
 import dkv
 from tests.free_ports import free_pair
-from tests.system.processes import eventually
+from tests.waiting import eventually
 
 PROGRAM = shutil.which("haproxy", path=f"{os.environ.get('PATH', '')}:/usr/sbin")
 EXAMPLE = Path(dkv.__file__).parent / "docs" / "deploy" / "haproxy.cfg"

@@ -23,7 +23,7 @@ import msgspec
 from dkv.client import Client, Delete, Set
 from dkv.kv.features import LATEST
 from dkv.slots import slot_of
-from tests.system.processes import eventually
+from tests.waiting import eventually
 
 KEPT = Path(__file__).parent / "kept-data"
 NEWEST, NEWEST_SHARDED = (KEPT / f"level-{LATEST}{kind}.tar.xz" for kind in ("", "-sharded"))

@@ -5,8 +5,7 @@ import re
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -48,13 +47,6 @@ def run(folder: Path, *command: str, **environ: str) -> tuple[int, str]:
     )
     assert "Traceback" not in done.stderr, done.stderr
     return done.returncode, done.stdout + LOCUSTS_DEPRECATIONS.sub("", done.stderr)
-
-
-def wait(condition: Callable[[], object]) -> None:
-    until_s = time.monotonic() + PATIENCE_S
-    while not condition():
-        assert time.monotonic() < until_s, "it did not come to that"
-        time.sleep(0.1)
 
 
 @contextmanager

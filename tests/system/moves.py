@@ -3,7 +3,8 @@
 import json
 from typing import Any
 
-from tests.system.processes import Process, Start, eventually
+from tests.system.processes import Process, Start
+from tests.waiting import eventually
 
 
 def move(start: Start, node: Process, *flags: str, wait: bool = True) -> Process:

@@ -5,12 +5,11 @@ import json
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
-from dkv_harness.runtime.awake_clock import AwakeDeadline
+from tests.waiting import eventually
 
 PATIENCE_S = 60.0
 
@@ -155,14 +154,6 @@ def with_root_token(start: Start, directory: Path) -> Start:
         return process
 
     return start_with_token
-
-
-def eventually(check: Callable[[], Any], wanted: Any) -> None:
-    """Real processes have no other clock than the wall's, which runs on while this machine stands still."""
-    deadline = AwakeDeadline(PATIENCE_S)
-    while (seen := check()) != wanted:
-        assert not deadline.is_over, f"wanted {wanted}, still {seen}"
-        time.sleep(0.05)
 
 
 def leading(nodes: Iterable[Any]) -> Any:

@@ -18,8 +18,9 @@ from dkv.protocol.backup_format import Part
 from dkv.raft.storage.checkpoint import encode_record_head
 from tests.dkv.api.conftest import start_edge  # noqa: F401 - a fixture
 from tests.dkv.api.root_tokens import ROOT, policy, shop
-from tests.dkv.api.watching import Watched, eventually, listening
+from tests.dkv.api.watching import Watched, listening
 from tests.dkv.conftest import inside  # noqa: F401 - a fixture
+from tests.waiting import until
 from tests.zoo import effects
 from tests.zoo.promises import PROMISES
 
@@ -116,10 +117,10 @@ async def checkpoint_drops_delete_events(node):
 
 async def wait_misses_brief_state(node):
     wait = asyncio.create_task(node.get("/v1/wait/a"))
-    await eventually(lambda: node.edge.store.feed._on_home_news)
+    await until(lambda: node.edge.store.feed._on_home_news)
     rounds = node.replica.rounds
     await node.write(Command(Op.SET, "a", "brief"), Command(Op.DELETE, "a"))
-    await eventually(lambda: node.replica.rounds > rounds)
+    await until(lambda: node.replica.rounds > rounds)
     await node.set("a", value="lasting")
     return (await wait)["val"] == "brief"
 

@@ -3,15 +3,11 @@
 import asyncio
 from typing import Any
 
+from tests.waiting import until
+
 
 def path(id: str, **more: object) -> str:
     return "/v1/locks/jobs?" + "&".join(f"{name}={value}" for name, value in {"id": id, **more}.items())
-
-
-async def until(holds: Any) -> None:
-    async with asyncio.timeout(10):
-        while not holds():  # noqa: ASYNC110 - bounded
-            await asyncio.sleep(0.001)
 
 
 async def begin(edge: Any, count: int, target: str, **headers: str) -> asyncio.Task[Any]:

@@ -15,6 +15,7 @@ from dkv.errors import Busy, MarkExpired, SlotMoved, Timeout
 from tests.dkv.api.followers import linked_edges, standing_clock
 from tests.dkv.api.raw_requests import command
 from tests.dkv.api.root_tokens import ROOT, policy, shop
+from tests.waiting import until
 from tests.zoo.mutant import Mutant, edit
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.parametrize("start_edge", [True], ids=["lane"], indirect=True)]
@@ -38,12 +39,6 @@ REQUESTS = [
 
 def bundled(leader):
     return leader.server._metrics.bundled_writes
-
-
-async def until(condition):
-    async with asyncio.timeout(30):
-        while not condition():  # noqa: ASYNC110 - bounded
-            await asyncio.sleep(0.005)
 
 
 async def observed(start_edge, *, is_linked):

@@ -10,7 +10,7 @@ from dkv.api.delays import BODY_BYTES_MAX, REQUESTS_MAX, Delays
 from dkv.api.exchange import KEEP_ALIVE, Exchange
 from dkv.protocol.delays import DELAY_S_MAX, allowed_s, delay_s_for
 from dkv.runtime.metrics import Metrics
-from tests.system.processes import eventually
+from tests.waiting import eventually
 
 RENEWAL = {"cmd": "renew", "key": "k", "ttl": 10}
 

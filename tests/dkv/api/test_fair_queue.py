@@ -14,7 +14,7 @@ from dkv.api.admission import costs
 from dkv.api.admission.fair_queue import SAMPLES, SHARED_S, WINDOW_MIN, FairQueue, Job, Window
 from dkv.api.admission.limits import Limits
 from tests.dkv.api.followers import standing_clock
-from tests.dkv.api.watching import eventually
+from tests.waiting import until
 
 
 def batch(size, cmd="set", **fields):
@@ -147,7 +147,7 @@ async def test_cheap_requests_and_renewals_are_served_while_excess_bulk_requests
         bulk, gate = edge.server._admission.bulk, asyncio.Event()
         edge.store.gate, edge.store.deadlines = gate, []
         flood = asyncio.gather(*(edge.ask(*request_) for _ in range(16)))
-        await eventually(lambda: bulk.waiting + len(edge.store.deadlines) == 16)
+        await until(lambda: bulk.waiting + len(edge.store.deadlines) == 16)
         edge.store.gate, waiting = None, bulk.waiting
         assert waiting >= 6
         assert (await edge.ask("PUT", "/v1/kv/cheap", "v")).status == 200
@@ -155,7 +155,7 @@ async def test_cheap_requests_and_renewals_are_served_while_excess_bulk_requests
             assert (await edge.ask("GET", f"/v1/kv?{page}")).status == 200
         assert (await edge.ask("POST", "/", batch(1000, "renew", ttl=10))).status == 200
         clock.now = lambda: 1004.9
-        await eventually(lambda: not bulk.waiting)
+        await until(lambda: not bulk.waiting)
         gate.set()
         refusals = [each.body for each in await flood if each.status != 200]
         assert [(each["code"], each["outcome"]) for each in refusals] == [("BUSY", "not_applied")] * waiting
@@ -170,16 +170,16 @@ async def test_a_queued_write_whose_connection_was_reset_is_not_served(start_edg
         gate, bulk = asyncio.Event(), edge.server._admission.bulk
         edge.store.gate = gate
         running = asyncio.gather(*(edge.ask("PUT", "/v1/kv/a", "v" * 1_000_000) for _ in range(2)))
-        await eventually(lambda: len(edge.store.deadlines) == 2)
+        await until(lambda: len(edge.store.deadlines) == 2)
         _, writer = await asyncio.open_connection(*edge.rest.split(":"))
         writer.write(b"PUT /v1/kv/b HTTP/1.1\r\nHost: a\r\nContent-Length: 1000000\r\n\r\n" + b"v" * 1_000_000)
-        await eventually(lambda: bulk.work.waiting)
+        await until(lambda: bulk.work.waiting)
         writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         writer.close()
-        await eventually(lambda: edge.server._watches.streams.places.taken == 2)
+        await until(lambda: edge.server._watches.streams.places.taken == 2)
         gate.set()
         await running
-        await eventually(lambda: not edge.server._admission.in_flight)
+        await until(lambda: not edge.server._admission.in_flight)
         assert len(edge.store.deadlines) == 2
 
 
@@ -189,7 +189,7 @@ async def test_stalled_bulk_requests_do_not_block_new_bulk_requests(start_edge, 
     async with start_edge() as edge:
         gate = edge.store.gate = asyncio.Event()
         stalled = asyncio.gather(*(edge.ask("POST", "/", batch(1000)) for _ in range(2)))
-        await eventually(lambda: len(edge.store.deadlines) == 2)
+        await until(lambda: len(edge.store.deadlines) == 2)
         edge.store.gate = None
         assert (await edge.ask("POST", "/", batch(1000), X_DKV_Timeout="60")).status == 200
         gate.set()
@@ -204,5 +204,5 @@ async def test_a_connection_reset_before_it_was_accepted_has_an_empty_client_add
                 gone.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
             accepted, _ = listener.accept()
         _, lane = await asyncio.get_running_loop().connect_accepted_socket(edge.server._lanes.lane, accepted)
-        await eventually(lambda: lane not in edge.server._lanes.open)
+        await until(lambda: lane not in edge.server._lanes.open)
         assert lane.client() == ""

@@ -10,6 +10,7 @@ import pytest
 
 from dkv.api.server import OnFollower
 from tests.dkv.api.followers import follow, standing_clock
+from tests.waiting import until
 
 pytestmark = pytest.mark.asyncio
 
@@ -83,11 +84,9 @@ async def test_a_forwarded_lock_request_does_not_keep_the_lock_if_the_client_dis
         follow(follower, leader.rest)
         await leader.ask("PUT", "/v1/locks/a?id=holder&ttl=60")
         waiter = asyncio.create_task(follower.ask("PUT", "/v1/locks/a?id=dead&ttl=3600&wait=60"))
-        while not len(leader.store.locks()):  # noqa: ASYNC110 - bounded
-            await asyncio.sleep(0.01)
+        await until(lambda: len(leader.store.locks()))
         waiter.cancel()
-        while not (follower.server._admission.is_idle and leader.server._admission.is_idle):  # noqa: ASYNC110 - bounded
-            await asyncio.sleep(0.01)
+        await until(lambda: follower.server._admission.is_idle and leader.server._admission.is_idle)
         await leader.ask("GET", "/livez")
         await leader.ask("DELETE", "/v1/locks/a?id=holder")
         assert (await leader.ask("PUT", "/v1/locks/a?id=next&ttl=5&wait=20")).status == 200

@@ -25,7 +25,8 @@ from dkv.store.contract import View
 from tests.dkv.api.conftest import FakeStore
 from tests.dkv.api.followers import standing_clock
 from tests.dkv.api.root_tokens import ROOT, ROOTS, policy, shop
-from tests.dkv.api.watching import Watched, eventually, listening
+from tests.dkv.api.watching import Watched, listening
+from tests.waiting import until
 
 pytestmark = pytest.mark.asyncio
 PROBES = {"GET /livez", "GET /readyz", "GET /metrics"}
@@ -402,7 +403,7 @@ async def test_a_queued_write_gets_401_if_its_token_is_revoked_while_it_waits(st
         asked = asyncio.gather(
             *(edge.ask("POST", path, sets if path == "/" else {"then": sets}, **headers) for _ in range(3))
         )
-        await eventually(lambda: bulk.work.waiting)
+        await until(lambda: bulk.work.waiting)
         edge.store.gate = None
         await edge.ask("DELETE", "/v1/tokens/shop", **ROOT)
         gate.set()
@@ -415,7 +416,7 @@ async def test_a_lock_is_not_granted_to_a_waiter_that_has_lost_its_rights(start_
         headers, machine = await shop(edge), edge.store.machine
         await edge.ask("PUT", "/v1/locks/w/job?id=a&ttl=600", **ROOT)
         waiter = asyncio.create_task(edge.ask("PUT", "/v1/locks/w/job?id=b&ttl=600&wait=60", **headers))
-        await eventually(lambda: machine.locks.get("w/job", machine.clock_ms).waiting)
+        await until(lambda: machine.locks.get("w/job", machine.clock_ms).waiting)
         await edge.ask("PATCH" if rights else "DELETE", "/v1/tokens/shop", rights, **ROOT)
         await edge.ask("DELETE", "/v1/locks/w/job?id=a", **ROOT)
         assert (await waiter).status == status

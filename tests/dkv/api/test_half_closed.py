@@ -9,6 +9,7 @@ import pytest
 from dkv.api.admission.limits import Limits
 from dkv.api.lane.protocol import BODY_BYTES_MAX
 from tests.dkv.api.raw_requests import GENEROUS_S, request
+from tests.waiting import until
 
 pytestmark = pytest.mark.asyncio
 
@@ -62,8 +63,7 @@ async def test_a_client_that_half_closes_while_waiting_for_a_lock_gets_409_and_n
         await edge.ask("PUT", "/v1/locks/jobs?id=a&ttl=10")
 
         async def release():
-            while not len(edge.store.locks()):  # noqa: ASYNC110 - bounded by the caller
-                await asyncio.sleep(0.001)
+            await until(lambda: len(edge.store.locks()))
             await edge.ask("DELETE", "/v1/locks/jobs?id=a")
 
         assert await statuses(edge, request("PUT", "/v1/locks/jobs?id=b&ttl=10&wait=50"), release) == [409]

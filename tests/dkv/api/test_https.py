@@ -25,6 +25,7 @@ from tests.dkv.api.conftest import FakeStore
 from tests.dkv.api.root_tokens import ROOTS, policy
 from tests.dkv.api.watching import Watched
 from tests.pki import Foreign, Pki, bundle
+from tests.waiting import until
 
 pytestmark = pytest.mark.asyncio
 STRICT = Policy(allows_plain_http=False)
@@ -97,9 +98,7 @@ async def test_client_and_node_both_report_why_a_tls_handshake_failed(start_edge
             await asyncio.to_thread(client.set, "a", "v")
         with pytest.raises(Unreachable, match=found):
             await aio.set("a", "v")
-        async with asyncio.timeout(30):
-            while certificates.refusals < 2:  # noqa: ASYNC110
-                await asyncio.sleep(0.01)
+        await until(lambda: certificates.refusals >= 2)
     assert told in caplog.text
     assert edge.store.writes == []
 

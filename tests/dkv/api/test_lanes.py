@@ -17,6 +17,7 @@ from dkv.errors import LeaderHint, NotLeader
 from tests.dkv.api.conftest import FakeStore
 from tests.dkv.api.raw_requests import GENEROUS_S, request
 from tests.tiers import scaled
+from tests.waiting import until
 
 # Both servers stand side by side here: no need to run each test with either.
 pytestmark = [pytest.mark.asyncio, pytest.mark.parametrize("start_edge", [True], indirect=True, ids=["both"])]
@@ -318,9 +319,7 @@ async def test_a_client_that_pipelines_requests_without_reading_replies_stops_be
         _, writer = await asyncio.open_connection("127.0.0.1", edge.port, limit=2**10)
         writer.transport.pause_reading()
         writer.write(request("GET", "/v1/kv/a") * 5000)
-        async with asyncio.timeout(GENEROUS_S):
-            while len(edge.server._lanes.open) > 1:  # noqa: ASYNC110 - what is waited for happens in a transport
-                await asyncio.sleep(0.01)
+        await until(lambda: len(edge.server._lanes.open) <= 1)
         assert len(store.reads) < 4000
         writer.transport.abort()
 

@@ -18,7 +18,7 @@ from dkv.node.memory_budget import bodies_bytes_max
 from dkv.runtime.clock import MonotonicClock
 from dkv.runtime.counters import QueueMeter
 from tests.dkv.api.followers import standing_clock
-from tests.dkv.api.watching import eventually
+from tests.waiting import until
 
 
 def test_admission_counts_requests_and_body_bytes_and_refuses_beyond_the_limits() -> None:
@@ -89,7 +89,7 @@ async def test_a_body_of_the_maximum_size_is_admitted_during_a_flood_of_uploads(
                 _, writer = await asyncio.open_connection(*edge.rest.split(":"))
                 stack.enter_context(closing(writer))
                 writer.write(b"PUT /v1/kv/a HTTP/1.1\r\nHost: a\r\nContent-Length: 1000000\r\n\r\n")
-            await eventually(lambda: admission.in_flight == 40)
+            await until(lambda: admission.in_flight == 40)
             reader, writer = await asyncio.open_connection(*edge.rest.split(":"))
             stack.enter_context(closing(writer))
             head = b"POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: %d\r\n\r\n"

@@ -13,7 +13,8 @@ from dkv.kv import features
 from dkv.kv.commands import Command, Op
 from dkv.kv.locks import unlock
 from dkv.runtime.clock import MonotonicClock
-from tests.dkv.api.lock_requests import begin, path, until
+from tests.dkv.api.lock_requests import begin, path
+from tests.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

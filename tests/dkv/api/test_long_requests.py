@@ -11,8 +11,9 @@ from dkv.kv import locks
 from dkv.kv.commands import Op
 from dkv.runtime.clock import MonotonicClock
 from tests.dkv.api.followers import pair
-from tests.dkv.api.lock_requests import begin, path, until
+from tests.dkv.api.lock_requests import begin, path
 from tests.dkv.api.raw_requests import request
+from tests.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

@@ -13,8 +13,9 @@ from dkv.client.transport.http1 import ReplyStream
 from dkv.errors import Outcome, Timeout
 from dkv.kv.commands import Batch, Command, Op, encode_batch
 from dkv.store.contract import elsewhere
-from tests.dkv.api.raw_requests import GENEROUS_S, request
+from tests.dkv.api.raw_requests import request
 from tests.dkv.api.scripted_groups import Groups
+from tests.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.parametrize("start_edge", [True], indirect=True, ids=["lane"])]
 
@@ -25,12 +26,6 @@ def put(key, value, *lines):
 
 def get(key, query="", *lines):
     return request("GET", f"/v1/kv/{key}{query}", b"", *lines)
-
-
-async def until(is_so):
-    async with asyncio.timeout(GENEROUS_S):
-        while not is_so():  # noqa: ASYNC110 - what is waited for happens in a transport
-            await asyncio.sleep(0.001)
 
 
 @asynccontextmanager

@@ -8,7 +8,7 @@ from dkv.api.admission.limits import Limits
 from dkv.errors import LeaderHint, LeadershipLost, MembershipRefused, NoLeader, NotLeader, ShuttingDown
 from tests.dkv.api.conftest import FakeStore
 from tests.dkv.api.followers import follow, standing_clock
-from tests.dkv.api.watching import eventually
+from tests.waiting import until
 
 pytestmark = pytest.mark.asyncio
 
@@ -53,7 +53,7 @@ async def test_a_node_that_is_leaving_the_cluster_fails_readyz_but_still_serves_
     async with start_edge(limits=Limits(shutdown_delay_s=0.01)) as edge:
         edge.operations.leave = leave
         leaving = asyncio.create_task(edge.ask("POST", "/leave"))
-        await eventually(lambda: edge.server._admission.stops_announced)
+        await until(lambda: edge.server._admission.stops_announced)
         served, probe = await edge.ask("PUT", "/v1/kv/k", "v"), await edge.ask("GET", "/readyz")
         assert (served.status, served.headers["Connection"], probe.status) == (200, "close", 503)
         refuse.set()

@@ -11,6 +11,7 @@ import pytest
 from dkv.api.admission.limits import Limits
 from dkv.errors import LeaderHint, NotLeader
 from tests.dkv.api.conftest import FakeStore
+from tests.waiting import until
 
 pytestmark = pytest.mark.asyncio
 
@@ -170,8 +171,8 @@ async def test_a_client_that_disconnects_mid_body_frees_its_request_slot(start_e
     async with start_edge() as edge:
         async with raw(edge) as connection:
             await connection.say(b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 900000\r\n\r\n{")
-            await _until(lambda: edge.server._admission.in_flight == 1)
-        await _until(lambda: edge.server._admission.in_flight == 0)
+            await until(lambda: edge.server._admission.in_flight == 1)
+        await until(lambda: edge.server._admission.in_flight == 0)
         assert edge.server._admission.body_bytes == 0
         assert not edge.store.writes
 
@@ -194,8 +195,8 @@ async def test_a_client_that_does_not_read_is_dropped(start_edge: Any) -> None:
         await edge.ask("PUT", "/v1/kv/a", "x" * 2**20)
         async with raw(edge) as connection:
             await connection.say(b"GET /v1/kv/a HTTP/1.1\r\nHost: x\r\n\r\n" * 30)
-            await _until(lambda: len(edge.store.reads) >= 1)
-            await _until(lambda: len(edge.server._server.connections) <= 1)
+            await until(lambda: len(edge.store.reads) >= 1)
+            await until(lambda: len(edge.server._server.connections) <= 1)
         assert len(edge.store.reads) < 30
 
 
@@ -295,9 +296,3 @@ async def test_a_request_with_an_absolute_url_as_its_target_is_served(start_edge
     async with start_edge() as edge, raw(edge) as connection:
         await connection.say(b"GET http://elsewhere/livez HTTP/1.1\r\nHost: x\r\n\r\n")
         assert (await connection.reply())[0] == 200
-
-
-async def _until(condition: Any) -> None:
-    async with asyncio.timeout(GENEROUS_S):
-        while not condition():  # noqa: ASYNC110 - what is waited for happens inside aiohttp
-            await asyncio.sleep(0.005)

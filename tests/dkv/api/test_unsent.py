@@ -11,8 +11,9 @@ import pytest
 from dkv.api import server
 from dkv.api.routes.watches import Caller, Stream
 from tests.dkv.api.raw_requests import request
-from tests.dkv.api.watching import Watched, eventually
+from tests.dkv.api.watching import Watched
 from tests.pki import Pki
+from tests.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.slow]
 
@@ -75,16 +76,16 @@ async def test_slow_readers_of_the_same_change_share_one_copy_of_its_value(
         traced.start()
         for reader in readers:
             reader.sendall(request("GET", targets[kind]))
-        await eventually(lambda: waits_of(edge) + len(edge.server._watches.streams) == READERS)
+        await until(lambda: waits_of(edge) + len(edge.server._watches.streams) == READERS)
         await watched.set("k", value="~" * VALUE_BYTES)
-        await eventually(lambda: len(edge.server._unsent._by_transport) == READERS)
+        await until(lambda: len(edge.server._unsent._by_transport) == READERS)
         assert traced.get_traced_memory()[1] < READERS * VALUE_BYTES
         traced.stop()
         assert edge.server.replies_bytes() == pytest.approx(VALUE_BYTES, abs=100)
         for reader in readers[1:]:
             assert (await read_until(reader, b'~"')).count(b"~") == VALUE_BYTES
         readers[0].close()
-        await eventually(lambda: not edge.server.replies_bytes())
+        await until(lambda: not edge.server.replies_bytes())
 
 
 async def test_two_large_replies_that_differ_only_in_the_middle_both_arrive_intact(start_edge, inside, pki):
@@ -94,7 +95,7 @@ async def test_two_large_replies_that_differ_only_in_the_middle_both_arrive_inta
         for reader, key in zip(readers, values, strict=True):
             await watched.set(key, value=values[key])
             reader.sendall(request("GET", f"/v1/kv/{key}?raw", b"", "Connection: close"))
-        await eventually(lambda: edge.server.replies_bytes() == 2 * 900_001)
+        await until(lambda: edge.server.replies_bytes() == 2 * 900_001)
         for reader, value in zip(readers, values.values(), strict=True):
             assert (await read_until(reader, b"the end")).partition(b"\r\n\r\n")[2] == value.encode()
 
@@ -105,7 +106,7 @@ async def test_a_draining_node_finishes_sending_a_large_event_before_it_ends_the
         reader.sendall(request("GET", "/v1/watch", version="1.0"))
         await read_until(reader, b"retry:")
         await watched.set("k", value="~" * VALUE_BYTES)
-        await eventually(edge.server.replies_bytes)
+        await until(edge.server.replies_bytes)
         edge.server.drain()
         event, _, end = (await read_until(reader, b"never")).partition(b"event: end")
         assert (event.count(b"~"), b"SHUTTING_DOWN" in end) == (VALUE_BYTES, True)
@@ -118,7 +119,7 @@ async def test_an_idle_connection_keeps_no_reply_body_in_memory(start_edge, trac
         for reader in readers:
             reader.sendall(request("GET", "/v1/kv/k"))
             await read_until(reader, b'~"')
-        await eventually(lambda: not edge.server.replies_bytes())
+        await until(lambda: not edge.server.replies_bytes())
         assert traced.get_traced_memory()[0] < READERS * VALUE_BYTES / 4
 
 
@@ -147,5 +148,5 @@ async def test_a_watcher_that_has_stopped_reading_is_cut_off_and_its_event_is_fr
         await read_until(reader, b"retry:")
         assert len(edge.server._watches.streams) == 1
         await watched.set("k", value="~" * VALUE_BYTES)
-        await eventually(lambda: not len(edge.server._watches.streams) and not edge.server.replies_bytes())
+        await until(lambda: not len(edge.server._watches.streams) and not edge.server.replies_bytes())
         assert (await read_until(reader, b"never")).count(b"~") < VALUE_BYTES

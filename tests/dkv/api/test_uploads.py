@@ -15,7 +15,7 @@ from dkv.node.memory_budget import bodies_bytes_max
 from dkv.runtime.counters import QueueMeter
 from tests.dkv.api.followers import follow, standing_clock
 from tests.dkv.api.raw_requests import command, request
-from tests.dkv.api.watching import eventually
+from tests.waiting import until
 
 pytestmark = pytest.mark.asyncio
 
@@ -36,7 +36,7 @@ async def flood(leader, follower):
     gate = leader.store.gate = asyncio.Event()
     answers = asyncio.gather(*(follower.ask("PUT", FORWARDED, LARGE) for _ in range(30)))
     queue = follower.server._admission.bulk.work_at("n9")
-    await eventually(lambda: (len(leader.store.deadlines), len(queue.waiting)) == (7, 23))
+    await until(lambda: (len(leader.store.deadlines), len(queue.waiting)) == (7, 23))
     leader.store.gate = None
     return gate, answers
 
@@ -50,7 +50,7 @@ async def test_a_follower_limits_concurrent_forwarded_uploads_and_refuses_overdu
         renewals = [command("renew", "k", ttl=5)] * 100
         assert (await follower.ask("POST", "/?forward=1", renewals)).status == 200
         clock.now = lambda: 1035.0  # The timeout is 50 s.
-        await eventually(lambda: not follower.server._admission.bulk.waiting)
+        await until(lambda: not follower.server._admission.bulk.waiting)
         gate.set()
         refusals = [(each.status, each.body["outcome"]) for each in await answers if each.status != 200]
         assert refusals == [(429, "not_applied")] * 23
@@ -94,7 +94,7 @@ async def test_a_node_with_little_memory_queues_many_requests_if_they_are_small(
     async with start_edge(clock=standing_clock(), limits=Limits(waiting_fraction=4 / READ_MAX)) as edge:
         edge.store.gate = asyncio.Event()
         answers = asyncio.gather(*(edge.ask(*asked) for _ in range(30)))
-        await eventually(lambda: edge.server._admission.in_flight == 30)
+        await until(lambda: edge.server._admission.in_flight == 30)
         assert edge.server._admission.bulk.waiting > 4
         edge.store.gate.set()
         assert {each.status for each in await answers} == {200}
@@ -120,7 +120,7 @@ async def test_the_upload_time_counts_against_an_explicit_timeout_but_not_agains
     async with two_nodes(start_edge, clock) as (leader, follower):
         with ExitStack() as stack:
             reader, writer = await begin_upload(follower, stack, data[:1000])
-            await eventually(follower.server.bodies_bytes)
+            await until(follower.server.bodies_bytes)
             clock.now = lambda: 1020.0
             writer.write(data[1000:])
             assert await reader.readline() == b"HTTP/1.1 200 OK\r\n"
@@ -146,7 +146,7 @@ async def test_thirty_slow_uploads_do_not_block_a_fast_upload_and_all_succeed(st
     async with start_edge(clock=standing_clock(), limits=PATIENT) as edge:
         with ExitStack() as stack:
             slow = [await begin_upload(edge, stack, data[:1000]) for _ in range(30)]
-            await eventually(lambda: edge.server._admission.in_flight == 30)
+            await until(lambda: edge.server._admission.in_flight == 30)
             async with asyncio.timeout(60):
                 assert (await edge.ask("PUT", "/v1/kv/quick", LARGE * 10)).status == 200
             for reader, writer in slow:

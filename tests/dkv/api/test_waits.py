@@ -13,7 +13,8 @@ from dkv.kv.commands import Command, Op
 from dkv.watch import waits
 from tests.dkv.api.raw_requests import request
 from tests.dkv.api.root_tokens import ROOT, policy, shop
-from tests.dkv.api.watching import Watched, eventually, listening
+from tests.dkv.api.watching import Watched, listening
+from tests.waiting import until
 
 pytestmark = pytest.mark.asyncio
 
@@ -29,7 +30,7 @@ async def watched(inside, monkeypatch):
 
 async def waiting(edge, query="", **headers):
     task = asyncio.create_task(edge.ask("GET", f"/v1/wait/r/k?timeout=3600&{query}", **headers))
-    await eventually(lambda: edge.server._waits._groups or task.done())
+    await until(lambda: edge.server._waits._groups or task.done())
     return task
 
 
@@ -88,7 +89,7 @@ async def test_the_number_of_concurrent_waits_for_keys_is_limited(start_edge, wa
 async def test_a_waiting_caller_that_disconnects_frees_its_request_slot(start_edge, watched):
     async with start_edge(watched) as edge:
         (await waiting(edge)).cancel()
-        await eventually(lambda: edge.server._admission.is_idle)
+        await until(lambda: edge.server._admission.is_idle)
 
 
 async def test_a_wait_requires_read_rights_and_gets_401_if_its_token_is_revoked(start_edge, watched):
@@ -123,7 +124,7 @@ async def test_only_a_few_finished_waits_are_answered_per_event_loop_iteration(s
             callers = [await asyncio.open_connection("127.0.0.1", edge.port) for _ in range(3 * SLICE)]
             for _, writer in callers:
                 stack.enter_context(closing(writer)).write(request("GET", "/v1/wait/r/k?timeout=3600"))
-            await eventually(lambda: edge.server._admission.waiting == len(callers))
+            await until(lambda: edge.server._admission.waiting == len(callers))
             await write(watched, SET)
             while before := edge.server._admission.waiting:
                 await asyncio.sleep(0)

@@ -26,8 +26,9 @@ from dkv.watch import pings as pings_module
 from dkv.watch import watchers as watchers_module
 from dkv.watch.feed import Feed
 from tests.dkv.api.conftest import StartEdge
-from tests.dkv.api.watching import Listener, Watched, eventually, listening
+from tests.dkv.api.watching import Listener, Watched, listening
 from tests.dkv.conftest import Inside
+from tests.waiting import until
 
 
 @pytest_asyncio.fixture
@@ -56,7 +57,7 @@ async def test_a_watch_reports_new_writes_and_can_resume_from_an_event_token(
             assert await again.hear(2) == ["a2", "a3"]
         async with listening(edge, "?from=old", Last_Event_ID=listener.events[1].token) as again:
             assert await again.hear(1) == ["a3"]
-        await eventually(lambda: not len(edge.server._watches.streams))
+        await until(lambda: not len(edge.server._watches.streams))
 
 
 @pytest.mark.asyncio
@@ -100,7 +101,7 @@ async def test_a_watch_that_resumes_from_a_future_position_starts_once_the_node_
         reader, writer = await asyncio.open_connection("127.0.0.1", edge.port)
         token = watched.feed.token((Place(index + 1),))
         writer.write(f"GET /v1/watch?from={token} HTTP/1.1\r\nHost: x\r\n\r\n".encode())
-        await eventually(lambda: watched.inside.replica.waiting)
+        await until(lambda: watched.inside.replica.waiting)
         await watched.set("a")
         listener = Listener(reader, writer)
         listener.head = await reader.readuntil(b"\r\n\r\n")
@@ -148,7 +149,7 @@ async def test_a_watcher_that_stops_reading_uses_little_memory_and_gets_410_on_r
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         sock.sendall(b"GET /v1/watch HTTP/1.1\r\nHost: x\r\n\r\n")
         streams = edge.server._watches.streams
-        await eventually(lambda: len(streams))
+        await until(lambda: len(streams))
         (stream,) = streams._open
         async with listening(edge) as other:
             for number in range(100):
@@ -204,7 +205,7 @@ async def test_a_node_whose_reads_hang_ends_its_watches_and_accepts_no_new_ones(
     monkeypatch.setattr(contact_module, "CUT_OFF_BEATS", 3)
     replica = watched.inside.replica
     async with start_edge(watched, watched.operations) as edge, listening(edge) as listener:
-        await eventually(lambda: replica.rounds > 2 * contact_module.CUT_OFF_BEATS)
+        await until(lambda: replica.rounds > 2 * contact_module.CUT_OFF_BEATS)
         await watched.set("a")
         assert await listener.hear(1) == ["a"], "a quiet cluster ends no watch"
         replica.hold = True
@@ -383,7 +384,7 @@ async def test_only_a_limited_number_of_watchers_get_pings_and_only_on_request(
             for each in (plain, surplus):
                 await each.hear(1)
                 assert b":" not in each.all.split(b"\n\n")
-        await eventually(lambda: edge.server._watches.streams.pings.has_room)
+        await until(lambda: edge.server._watches.streams.pings.has_room)
 
 
 @pytest.mark.asyncio

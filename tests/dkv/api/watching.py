@@ -1,9 +1,8 @@
 """An edge that serves watches, and a connection that listens to one."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Any
 
 from dkv.client.watches.watching import StreamReader, WatchEvent
 from dkv.kv.commands import Command, Op
@@ -78,9 +77,3 @@ async def listening(edge: Edge, query: str = "", before: str = "", **headers: st
         yield listener
     finally:
         writer.close()
-
-
-async def eventually(check: Callable[[], Any]) -> None:
-    async with asyncio.timeout(20):
-        while not check():  # noqa: ASYNC110 - what it looks at tells nobody
-            await asyncio.sleep(0.01)

@@ -12,7 +12,8 @@ from dkv.client.requests.protocol import Request
 from dkv.client.requests.steps import Failed, Send
 from dkv.client.transport.pool_sync import Connection
 from tests.pki import Pki
-from tests.system.processes import PATIENCE_S, eventually
+from tests.system.processes import PATIENCE_S
+from tests.waiting import eventually
 
 REQUEST = Request("GET", "/")
 

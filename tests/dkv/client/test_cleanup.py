@@ -9,6 +9,7 @@ import pytest
 
 from dkv.client import AsyncClient, Client, cleanup
 from tests.dkv.client.cancelling import cancel, finish_cleanups
+from tests.waiting import until
 
 from .conftest import Answer
 
@@ -144,8 +145,7 @@ async def test_a_watch_ended_while_connecting_closes_its_connection(ended_by: st
                 await task
             else:
                 writer.write(STREAM_WITHOUT_TOKEN)
-                while watch._response is None:  # noqa: ASYNC110 - the watch has no event for this
-                    await asyncio.sleep(0.001)
+                await until(lambda: watch._response is not None)
                 await cancel(task, again=False)
             assert await reader.read() == b""
         finally:

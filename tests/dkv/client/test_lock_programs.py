@@ -9,7 +9,8 @@ from dkv.client import AsyncLock, BadArgument, Lock, Locked, LockLost
 from dkv.client.locking import locks
 from dkv.client.locking.locks import Terms
 from tests.dkv.client.lock_cluster import TTL_S, Cluster
-from tests.system.processes import PATIENCE_S, eventually
+from tests.system.processes import PATIENCE_S
+from tests.waiting import eventually
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from dkv.client.requests.calls import Call
 from dkv.client.waits import GRACE_S
 from dkv.errors import Forbidden, NoLeader, UnknownOutcome, WrongCluster
 from tests.dkv.client.pretended_fork import as_child
-from tests.system.processes import eventually
+from tests.waiting import eventually
 
 from .conftest import Answer
 

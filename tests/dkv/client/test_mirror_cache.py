@@ -16,7 +16,7 @@ from dkv.client.mirrors.cache import Saved
 from dkv.client.mirrors.cache_files import NotOurs
 from dkv.client.mirrors.saver import Saver
 from dkv.store.cursors import Cursor, Position, encode_cursor
-from tests.system.processes import eventually
+from tests.waiting import eventually
 
 
 def token(revision):

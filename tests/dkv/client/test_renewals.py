@@ -26,7 +26,8 @@ from dkv.client.requests.steps import Done
 from dkv.errors import Forbidden, Unreachable
 from tests.dkv.client import conftest
 from tests.dkv.client.model import NODES, Run, reply
-from tests.system.processes import PATIENCE_S, eventually
+from tests.system.processes import PATIENCE_S
+from tests.waiting import eventually
 
 
 class Lease:

@@ -12,7 +12,7 @@ from dkv.client.mirrors import cache, followers
 from dkv.store.cursors import Cursor, Position, encode_cursor
 from tests.dkv.client.conftest import Answer
 from tests.dkv.client.streaming import PATIENCE_S, driver
-from tests.system.processes import eventually
+from tests.waiting import eventually
 
 STORED = Answer(body={"val": "v", "revision": 7})
 NO_LEADER = Answer(503, {"error": "None.", "code": "NO_LEADER", "outcome": "not_applied", "retryable": True})

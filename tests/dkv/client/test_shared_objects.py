@@ -17,7 +17,8 @@ from tests.dkv.client.conftest import Answer
 from tests.dkv.client.interpreter import run_python
 from tests.dkv.client.pretended_fork import as_child
 from tests.dkv.client.store import KEYS, Store
-from tests.system.processes import PATIENCE_S, eventually
+from tests.system.processes import PATIENCE_S
+from tests.waiting import eventually
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ import pytest
 from dkv.client import AsyncClient, Client
 from dkv.client.watches import failover
 from tests.dkv.client.streaming import PATIENCE_S, Asked, Driver, ManualNodes, driver, event
-from tests.system.processes import eventually
+from tests.waiting import eventually
 from tests.zoo.unlucky_moments import UNLUCKY_MOMENTS
 
 FAST_PINGS = "X-DKV-Ping: 0.02"

@@ -13,7 +13,8 @@ from dkv.client.transport.dialling_aio import Dialler
 from dkv.client.transport.http1 import HEAD_BYTES_MAX, StreamedReply
 from dkv.client.transport.stream_aio import UNREAD_BYTES_MAX, Stream
 from tests.dkv.client.conftest import Answer
-from tests.system.processes import PATIENCE_S, eventually
+from tests.system.processes import PATIENCE_S
+from tests.waiting import eventually
 
 HEAD = b"HTTP/1.1 200 OK\r\nContent-Type: Text/Event-Stream; charset=utf-8\r\n"
 CHUNKED = b"Transfer-Encoding: chunked\r\n\r\n"

@@ -28,7 +28,8 @@ from dkv.errors import DkvError, Locked, WaitTimeout
 from tests.dkv.client.cancelling import finish_cleanups
 from tests.dkv.client.conftest import Answer
 from tests.dkv.client.model import NODES, A, Run, refusal, reply
-from tests.system.processes import PATIENCE_S, eventually
+from tests.system.processes import PATIENCE_S
+from tests.waiting import eventually
 
 SERVED = {"val": "v", "revision": 7, "token": 7, "ttl": 10, "waited": 0}
 KINDS = {

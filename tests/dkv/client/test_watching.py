@@ -33,6 +33,7 @@ from dkv.client.watches.watching import (
 from dkv.errors import BadArgument, BadRequest, DkvError, WrongCluster
 from tests.dkv.client.conftest import Answer, ScriptedNode
 from tests.pki import Pki
+from tests.waiting import until
 
 STREAM = (
     b"retry: 500\n: alive\nid: t0\n\n"
@@ -307,8 +308,7 @@ def test_a_watch_stops_reporting_a_silent_node_when_data_arrives_or_the_watch_is
             else:
                 events = stack.enter_context(await asyncio.to_thread(stack.enter_context(Client(address, 30)).watch))
                 reading = asyncio.ensure_future(asyncio.to_thread(next, events, None))
-            while events.trouble is None:  # noqa: ASYNC110 - it is a plain attribute
-                await asyncio.sleep(0.01)
+            await until(lambda: events.trouble is not None)
             assert events.trouble.node == address
             if end == "byte":
                 streams[0].write(b'id: t1\ndata: {"kind":"delete","key":"a","revision":6}\n\n')

@@ -14,6 +14,7 @@ from dkv.kv import features
 from dkv.kv.commands import Command, Op
 from dkv.leadership import low_disk
 from tests.dkv.membership_stage import N1, N2, N3, N4, Cluster, member
+from tests.waiting import until
 
 
 @pytest.mark.asyncio
@@ -102,9 +103,7 @@ async def test_a_removed_members_address_is_dropped_after_the_retention_time(
 ) -> None:
     monkeypatch.setattr(peer_addresses, "FORMER_ADDRESS_KEPT_S", 0.0)
     await cluster.membership.remove("n3", cluster.inside.soon())
-    async with asyncio.timeout(60):
-        while N3.identity in cluster.links.addresses:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+    await until(lambda: N3.identity not in cluster.links.addresses)
     assert sorted(cluster.links.addresses) == [N1.identity, N2.identity]
 
 
@@ -182,7 +181,7 @@ async def test_a_non_member_is_connected_to_only_while_it_has_an_authenticated_i
     assert cluster.replica.changes == []
 
     cluster.links.callers.clear()
-    await cluster.until(lambda: N4.identity not in cluster.links.addresses)
+    await until(lambda: N4.identity not in cluster.links.addresses)
 
 
 @pytest.mark.asyncio
@@ -324,7 +323,7 @@ async def test_a_joiner_that_is_removed_while_it_catches_up_gets_no_vote(cluster
     cluster.alive(N4)
     cluster.replica.catching_up.add(N4.identity)
     await cluster.join(N4)
-    await cluster.until(lambda: bool(cluster.replica.adding))
+    await until(lambda: bool(cluster.replica.adding))
     await cluster.membership.remove("n4", cluster.inside.soon())
     cluster.replica.catching_up.clear()
     await cluster.inside.turn()
@@ -339,7 +338,7 @@ async def test_the_autopilot_does_not_promote_a_member_whose_removal_is_in_progr
     """It stands in the directory, is alive and has no vote, until the second half of its removal."""
     cluster.replica.hold = True
     removal = asyncio.ensure_future(cluster.membership.remove("n3", cluster.inside.soon()))
-    await cluster.until(lambda: N3.identity not in cluster.replica.voters)
+    await until(lambda: N3.identity not in cluster.replica.voters)
     looks = cluster.looks
     for _ in range(20):
         await asyncio.sleep(0.001)
@@ -355,7 +354,7 @@ async def test_the_autopilot_does_not_promote_a_member_whose_removal_is_in_progr
 async def test_a_member_that_left_gossip_is_removed_at_once_and_the_reason_is_recorded(cluster: Cluster) -> None:
     cluster.gossip.see(N3, Status.LEFT)
     cluster.membership.on_gossip_change()
-    await cluster.until(lambda: cluster.names() == ["n1", "n2"])
+    await until(lambda: cluster.names() == ["n1", "n2"])
     assert cluster.replica.changes == [f"remove {N3.identity}"]
     last = cluster.pilot.decisions()[-1]
     assert last == {
@@ -409,9 +408,9 @@ async def test_a_failed_promotion_is_retried_but_only_while_the_node_is_leader(c
     cluster.alive(N4)
     await cluster.join(N4)
     cluster.replica.catching_up.add(N4.identity)
-    await cluster.until(lambda: bool(cluster.replica.adding))
+    await until(lambda: bool(cluster.replica.adding))
     cluster.replica.adding.pop()[1].fail(MembershipRefused("did not catch up"))
-    await cluster.until(lambda: bool(cluster.replica.adding))
+    await until(lambda: bool(cluster.replica.adding))
     cluster.replica.follow(N2.identity)
     cluster.replica.adding.pop()[1].fail(NotLeader("deposed"))
     await cluster.inside.turn()
@@ -443,7 +442,7 @@ async def test_a_leader_whose_disk_is_nearly_full_hands_over_to_a_voter_with_fre
     cluster.unready.update(info.rest for info in unready)
     cluster.replica.match_index[N3.identity] = 100
     cluster.inside.storage.free = 500
-    await cluster.until(lambda: cluster.pilot.decisions()[-1]["decision"] in ("transfer", "keep"))
+    await until(lambda: cluster.pilot.decisions()[-1]["decision"] in ("transfer", "keep"))
     assert cluster.replica.changes == ([] if heir is None else [f"transfer {heir.identity}"])
     last = cluster.pilot.decisions()[-1]
     assert "disk is nearly full: sets are refused until there is room, deletes still work" in last["reason"]

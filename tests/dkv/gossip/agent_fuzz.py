@@ -25,9 +25,10 @@ from dkv.gossip.wire.internal_queries import Status
 from dkv.gossip.wire.messages import MessageType
 from dkv.gossip.wire.packets import compound, decode_packet
 from dkv.gossip.wire.particulars import Address
-from tests.dkv.gossip.agents import QUICK, Ours, World, until, world
+from tests.dkv.gossip.agents import QUICK, Ours, World, world
 from tests.dkv.gossip.peer_wire import compress, lzw_compress
 from tests.dkv.gossip.vectors import vectors
+from tests.waiting import until
 
 FLIPS_PER_VECTOR = 200
 AT_ONCE = 32
@@ -153,7 +154,7 @@ class Bout:
     async def begin(cls, made: World) -> Bout:
         victim = await made.ours("victim", profile=QUICK)
         watcher = await made.ours("watcher", profile=QUICK, join=(victim.agent.address,))
-        await until(lambda: victim.sees(victim=Status.ALIVE, watcher=Status.ALIVE), "both")
+        await until(lambda: victim.sees(victim=Status.ALIVE, watcher=Status.ALIVE))
         return cls(victim, watcher)
 
     async def datagrams(self, cases: Iterable[bytes]) -> Report:
@@ -192,12 +193,12 @@ class Bout:
     async def is_unharmed(self) -> None:
         """Both still see each other, never lost sight of each other, and do their work."""
         both = (self.victim, self.watcher)
-        await until(lambda: all(_sees_both(ours) for ours in both), "both alive")
+        await until(lambda: all(_sees_both(ours) for ours in both))
         for ours in both:
             for name in ("victim", "watcher"):
                 assert Status.FAILED not in ours.statuses[name], f"{ours.name} saw {name}: {ours.statuses[name]}"
         self.victim.agent.set_tags({"role": "survivor"})
-        await until(lambda: self.watcher.tags("victim").get("role") == "survivor", "news spread")
+        await until(lambda: self.watcher.tags("victim").get("role") == "survivor")
 
     @staticmethod
     def _measure(place: Any, verb: str, report: Report) -> None:

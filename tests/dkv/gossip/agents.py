@@ -7,7 +7,7 @@ import shutil
 import signal
 import sys
 import time
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -24,6 +24,7 @@ from dkv.gossip.wire.internal_queries import Status
 from dkv.gossip.wire.particulars import Address
 from dkv.runtime.clock import Clock, MonotonicClock
 from tests.free_ports import free_pair
+from tests.waiting import until
 
 SERF = shutil.which("serf")
 needs_serf = [
@@ -56,14 +57,6 @@ whose suspicion then expires, after as little as 3 s.
 
 HOST = "127.0.0.1"
 LOOPBACK = Address(HOST, 0)
-
-
-async def until(happened: Callable[[], Any], what: str = "") -> None:
-    """Looks again and again."""
-    deadline = time.monotonic() + DEADLINE_S
-    while not happened():
-        assert time.monotonic() < deadline, f"in vain: {what}"
-        await asyncio.sleep(0.01)
 
 
 class Ours:
@@ -170,7 +163,7 @@ class World:
         watch = Watch("monitor", "-log-level=debug", f"-rpc-addr={rpc.host}:{rpc.port}")
         self._processes.append(watch)
         await watch.start()
-        await until(lambda: watch.output, "the monitor's first line")
+        await until(lambda: watch.output)
         return watch
 
     async def end(self) -> None:
@@ -276,7 +269,7 @@ class Serf(Process):
 
     async def start(self) -> None:
         await super().start()
-        await until(lambda: "Serf agent running!" in self.output or not self.running, "serf agent's start")
+        await until(lambda: "Serf agent running!" in self.output or not self.running)
 
     async def command(self, *words: str) -> str:
         return await serf(*words, rpc=self.rpc)
@@ -295,14 +288,6 @@ def members_in(text: str) -> dict[str, tuple[str, dict[str, str]]]:
     return {member["name"]: (member["status"], member["tags"] or {}) for member in told}
 
 
-async def until_told(ask: Callable[[], Any], expected: Any) -> None:
-    """Asks (a coroutine) until the answer is as expected."""
-    deadline = time.monotonic() + DEADLINE_S
-    while (told := await ask()) != expected:
-        assert time.monotonic() < deadline, f"told {told}, never {expected}"
-        await asyncio.sleep(0.1)
-
-
 class Child(Process):
     """An agent of ours in a process of its own, with ``LONG_SUSPICION``; its first line of output is its address."""
 
@@ -314,7 +299,7 @@ class Child(Process):
 
     async def start(self) -> None:
         await super().start()
-        await until(lambda: "\n" in self.output, "the child's start")
+        await until(lambda: "\n" in self.output)
 
 
 async def _live(name: str, directory: str, join: str, key: str) -> None:

@@ -24,7 +24,8 @@ from dkv.gossip.wire.particulars import Address
 from dkv.gossip.wire.push_pull import NodeState, PushPull, State
 from dkv.gossip.wire.streams import encode_stream
 from dkv.runtime.clock import MonotonicClock
-from tests.dkv.gossip.agents import LOOPBACK, QUICK, Ours, until, world
+from tests.dkv.gossip.agents import LOOPBACK, QUICK, Ours, world
+from tests.waiting import until
 
 ALIVE, LEFT, FAILED = Status.ALIVE, Status.LEFT, Status.FAILED
 
@@ -64,16 +65,16 @@ async def test_members_find_each_other_change_their_tags_and_leave(tmp_path: Pat
         two = await made.ours("n2", profile=QUICK, join=(one.agent.address,))
         three = await made.ours("n3", profile=QUICK, join=(Address("localhost", two.agent.address.port),))
         for each in (one, two, three):
-            await until(lambda each=each: each.sees(n1=ALIVE, n2=ALIVE, n3=ALIVE), f"{each.name}: {each.view()}")
+            await until(lambda each=each: each.sees(n1=ALIVE, n2=ALIVE, n3=ALIVE))
         assert one.tags("n3") == {"role": "dkv", "id": "n3.0123abcd"}
         changes = one.changes
         three.agent.set_tags({"role": "dkv", "more": "1"})
         three.agent.set_tags({"role": "dkv", "cluster": "c"})
-        await until(lambda: one.tags("n3") == {"role": "dkv", "cluster": "c"}, "the new tags")
+        await until(lambda: one.tags("n3") == {"role": "dkv", "cluster": "c"})
         assert one.changes > changes
         since = {member.name: member.since for member in one.agent.members()}
         await three.agent.leave(30.0)
-        await until(lambda: one.sees(n1=ALIVE, n2=ALIVE, n3=LEFT), "n3 left")
+        await until(lambda: one.sees(n1=ALIVE, n2=ALIVE, n3=LEFT))
         assert FAILED not in one.statuses["n3"]
         now = {member.name: member.since for member in one.agent.members()}
         assert now["n3"] > since["n3"]
@@ -90,19 +91,19 @@ async def test_a_restarted_member_rejoins_by_itself_unless_it_had_left(tmp_path:
     async with world(tmp_path) as made:
         one = await made.ours("n1", profile=QUICK)
         two = await made.ours("n2", profile=QUICK, join=(one.agent.address,))
-        await until(lambda: one.sees(n1=ALIVE, n2=ALIVE) and two.sees(n1=ALIVE, n2=ALIVE), "both")
+        await until(lambda: one.sees(n1=ALIVE, n2=ALIVE) and two.sees(n1=ALIVE, n2=ALIVE))
         await one.agent.stop()
         await two.agent.stop()
         one = await made.ours("n1", profile=QUICK, address=one.agent.address)
         two = await made.ours("n2", profile=QUICK, address=two.agent.address)
-        await until(lambda: one.sees(n1=ALIVE, n2=ALIVE) and two.sees(n1=ALIVE, n2=ALIVE), "both again")
+        await until(lambda: one.sees(n1=ALIVE, n2=ALIVE) and two.sees(n1=ALIVE, n2=ALIVE))
         await two.agent.leave(30.0)
         await two.agent.stop()
         assert (tmp_path / "n2" / "serf.snapshot").read_text().endswith("leave\n")
-        await until(lambda: one.sees(n1=ALIVE, n2=LEFT), "n2 left")
+        await until(lambda: one.sees(n1=ALIVE, n2=LEFT))
         await one.agent.stop()  # else it would call a member that comes again
         two = await made.ours("n2", profile=QUICK, address=two.agent.address)
-        await until(lambda: "n1" not in (tmp_path / "n2" / "serf.snapshot").read_text(), "the file is written anew")
+        await until(lambda: "n1" not in (tmp_path / "n2" / "serf.snapshot").read_text())
         assert two.sees(n2=ALIVE)
         assert two.agent.figures().send_failures == 0
 
@@ -115,14 +116,14 @@ async def test_two_members_that_restart_during_a_partition_find_each_other_again
         faults = LinkFaults(random.Random(1))
         one = await made.ours("n1", profile=QUICK, faults=faults)
         two = await made.ours("n2", profile=QUICK, join=(one.agent.address,))
-        await until(lambda: one.sees(n1=ALIVE, n2=ALIVE) and two.sees(n1=ALIVE, n2=ALIVE), "both")
+        await until(lambda: one.sees(n1=ALIVE, n2=ALIVE) and two.sees(n1=ALIVE, n2=ALIVE))
         faults.set({"n2": {"send": {"cut": True}, "receive": {"cut": True}}})
-        await until(lambda: one.sees(n1=ALIVE, n2=FAILED) and two.sees(n1=FAILED, n2=ALIVE), "the cut")
+        await until(lambda: one.sees(n1=ALIVE, n2=FAILED) and two.sees(n1=FAILED, n2=ALIVE))
         await one.agent.stop()
         await two.agent.stop()
         one = await made.ours("n1", profile=QUICK, address=one.agent.address)
         two = await made.ours("n2", profile=QUICK, address=two.agent.address)
-        await until(lambda: one.sees(n1=ALIVE, n2=ALIVE) and two.sees(n1=ALIVE, n2=ALIVE), "both again")
+        await until(lambda: one.sees(n1=ALIVE, n2=ALIVE) and two.sees(n1=ALIVE, n2=ALIVE))
 
 
 @pytest.mark.asyncio
@@ -133,7 +134,7 @@ async def test_a_seed_node_that_starts_late_is_still_joined(tmp_path: Path) -> N
         late.close()
         assert early.sees(n1=ALIVE)
         await made.ours("n2", profile=QUICK, address=late.address)
-        await until(lambda: early.sees(n1=ALIVE, n2=ALIVE), "the seed")
+        await until(lambda: early.sees(n1=ALIVE, n2=ALIVE))
 
 
 @pytest.mark.asyncio
@@ -143,11 +144,11 @@ async def test_members_lose_each_other_on_a_cut_link_and_reunite_when_it_heals(t
         faults = LinkFaults(random.Random(1))
         one = await made.ours("n1", profile=QUICK, faults=faults)
         two = await made.ours("n2", profile=QUICK, join=(one.agent.address,))
-        await until(lambda: one.sees(n1=ALIVE, n2=ALIVE) and two.sees(n1=ALIVE, n2=ALIVE), "both")
+        await until(lambda: one.sees(n1=ALIVE, n2=ALIVE) and two.sees(n1=ALIVE, n2=ALIVE))
         faults.set({"n2": {"send": {"cut": True}, "receive": {"cut": True}}})
-        await until(lambda: one.sees(n1=ALIVE, n2=FAILED) and two.sees(n1=FAILED, n2=ALIVE), "the cut")
+        await until(lambda: one.sees(n1=ALIVE, n2=FAILED) and two.sees(n1=FAILED, n2=ALIVE))
         faults.set({"n2": {"send": {"delay_s": 0.01}, "receive": {"jitter_s": 0.01, "loss": 0.1, "duplicate": 0.5}}})
-        await until(lambda: one.sees(n1=ALIVE, n2=ALIVE) and two.sees(n1=ALIVE, n2=ALIVE), "the bad link")
+        await until(lambda: one.sees(n1=ALIVE, n2=ALIVE) and two.sees(n1=ALIVE, n2=ALIVE))
         await one.agent.stop()
         faults.close()
 
@@ -159,12 +160,12 @@ async def test_gossip_continues_and_members_stay_alive_after_clock_jumps(tmp_pat
         clock = FaultyClock(MonotonicClock())
         one = await made.ours("n1", profile=QUICK, clock=clock)
         two = await made.ours("n2", profile=QUICK, join=(one.agent.address,))
-        await until(lambda: one.sees(n1=ALIVE, n2=ALIVE) and two.sees(n1=ALIVE, n2=ALIVE), "both")
+        await until(lambda: one.sees(n1=ALIVE, n2=ALIVE) and two.sees(n1=ALIVE, n2=ALIVE))
         for jump_s, rate in ((3600.0, 1.0), (0.0, 100.0), (0.0, 0.01), (-2.0, 1.0)):
             clock.drift(jump_s, rate)
             sent = one.agent.figures().packets_sent
-            await until(lambda sent=sent: one.agent.figures().packets_sent > sent + 2, f"packets at {jump_s, rate}")
-        await until(lambda: one.sees(n1=ALIVE, n2=ALIVE) and two.sees(n1=ALIVE, n2=ALIVE), "both still, or again")
+            await until(lambda sent=sent: one.agent.figures().packets_sent > sent + 2)
+        await until(lambda: one.sees(n1=ALIVE, n2=ALIVE) and two.sees(n1=ALIVE, n2=ALIVE))
 
 
 @pytest.mark.asyncio
@@ -178,7 +179,7 @@ async def test_agents_with_a_wrong_key_or_label_are_refused_and_counted(tmp_path
             await made.ours("key", profile=QUICK, keyring=keys[1], join=there),
             await made.ours("label", profile=QUICK, keyring=keys[0], label=b"other", join=there),
         ]
-        await until(lambda: {"encryption", "label"} <= set(one.agent.figures().refused), "the strangers")
+        await until(lambda: {"encryption", "label"} <= set(one.agent.figures().refused))
         assert one.sees(n1=ALIVE)
         assert all(stranger.view() == {stranger.name: ALIVE} for stranger in strangers)
 
@@ -191,7 +192,7 @@ async def test_a_keyring_on_disk_takes_priority_over_the_configured_one(tmp_path
         (tmp_path / "n2").mkdir()
         (tmp_path / "n2" / "keyring.json").write_text(json.dumps(["AAECAwQFBgcICQoLDA0ODw=="]))
         two = await made.ours("n2", profile=QUICK, keyring=Keyring(bytes(16)), join=(one.agent.address,))
-        await until(lambda: one.sees(n1=ALIVE, n2=ALIVE) and two.sees(n1=ALIVE, n2=ALIVE), "both")
+        await until(lambda: one.sees(n1=ALIVE, n2=ALIVE) and two.sees(n1=ALIVE, n2=ALIVE))
 
 
 @pytest.mark.asyncio
@@ -201,14 +202,14 @@ async def test_a_second_member_with_the_same_name_loses_the_conflict_and_is_igno
         two = await made.ours("n2", profile=QUICK, join=(one.agent.address,))
         three = await made.ours("n3", profile=QUICK, join=(one.agent.address,))
         for each in (one, two, three):
-            await until(lambda each=each: each.sees(n1=ALIVE, n2=ALIVE, n3=ALIVE), "all")
+            await until(lambda each=each: each.sees(n1=ALIVE, n2=ALIVE, n3=ALIVE))
         twin = await made.ours("n2", directory=tmp_path / "twin", profile=QUICK, join=(one.agent.address,))
-        await until(lambda: twin.name_lost, "the conflict is settled")
+        await until(lambda: twin.name_lost)
         assert not two.name_lost
         await twin.agent.leave(30.0)  # nobody listens to it any more
         addresses = {member.name: member.address for member in one.agent.members()}
         assert addresses["n2"] == two.agent.address
-        await until(lambda: one.sees(n1=ALIVE, n2=ALIVE, n3=ALIVE), "all still")
+        await until(lambda: one.sees(n1=ALIVE, n2=ALIVE, n3=ALIVE))
 
 
 @pytest.mark.asyncio
@@ -232,7 +233,7 @@ async def test_many_silent_connections_do_not_prevent_a_member_from_joining(tmp_
         one = await made.ours("n1", profile=QUICK)
         silent = [await asyncio.open_connection(*one.agent.address) for _ in range(2 * STREAMS_MAX)]
         two = await made.ours("n2", profile=QUICK, join=(one.agent.address,))
-        await until(lambda: one.sees(n1=ALIVE, n2=ALIVE) and two.sees(n1=ALIVE, n2=ALIVE), "both")
+        await until(lambda: one.sees(n1=ALIVE, n2=ALIVE) and two.sees(n1=ALIVE, n2=ALIVE))
         assert one.agent.figures().refused["busy"] > STREAMS_MAX
         for _, writer in silent:
             writer.transport.abort()
@@ -251,7 +252,7 @@ async def test_a_full_state_exchange_with_thousands_of_members_is_accepted(tmp_p
     async with world(tmp_path) as made:
         one = await made.ours("n1", profile=QUICK)
         two = await made.ours("n2", profile=QUICK, join=(one.agent.address,))
-        await until(lambda: one.sees(n1=ALIVE, n2=ALIVE) and two.sees(n1=ALIVE, n2=ALIVE), "both")
+        await until(lambda: one.sees(n1=ALIVE, n2=ALIVE) and two.sees(n1=ALIVE, n2=ALIVE))
         for _ in range(3):
             reader, writer = await asyncio.open_connection(*one.agent.address)
             writer.write(data)
@@ -286,6 +287,6 @@ async def test_an_rpc_client_that_does_not_read_the_log_stream_does_not_block_th
         (connection,) = one.agent._rpc._connections
         assert len(connection.session._output) <= RECORDS_BYTES_MAX + 1024
         assert connection._writer.transport.get_write_buffer_size() <= RECORDS_BYTES_MAX + 1024
-        await until(lambda: one.agent.figures().rpc_sessions == 1, "it is served still")
+        await until(lambda: one.agent.figures().rpc_sessions == 1)
         writer.transport.abort()
-        await until(lambda: one.agent.figures().rpc_sessions == 0, "it is gone")
+        await until(lambda: one.agent.figures().rpc_sessions == 0)

@@ -9,18 +9,8 @@ import pytest
 from dkv.gossip.wire.encryption import Keyring, key_as_text
 from dkv.gossip.wire.internal_queries import Status
 from dkv.gossip.wire.particulars import Address
-from tests.dkv.gossip.agents import (
-    LONG_SUSPICION,
-    Ours,
-    Serf,
-    World,
-    members_in,
-    needs_serf,
-    serf,
-    until,
-    until_told,
-    world,
-)
+from tests.dkv.gossip.agents import LONG_SUSPICION, Ours, Serf, World, members_in, needs_serf, serf, world
+from tests.waiting import until
 
 pytestmark = needs_serf
 
@@ -38,9 +28,9 @@ async def cluster(made: World, keyring: Keyring | None) -> tuple[Ours, Ours, Ser
     assert first.running, first.output
     assert second.running, second.output
     for ours in (one, two):
-        await until(lambda ours=ours: ours.sees(n1=ALIVE, n2=ALIVE, s1=ALIVE, s2=ALIVE), f"{ours.name}: {ours.view()}")
+        await until(lambda ours=ours: ours.sees(n1=ALIVE, n2=ALIVE, s1=ALIVE, s2=ALIVE))
     for theirs in (first, second):
-        await until_told(theirs.view, ALL_ALIVE)
+        await until(theirs.view, ALL_ALIVE)
     return one, two, first, second
 
 
@@ -60,7 +50,7 @@ async def test_dkv_and_serf_agents_exchange_membership_events_and_queries(
         for watch in (ours, theirs):
             for name, payload in (("from-serf", "payload 1"), ("from-ours", "payload 2")):
                 shown = ", ".join(f"{byte:#04x}" for byte in payload.encode())
-                await until(lambda w=watch, n=name, p=shown: f'Name: "{n}"' in w.output and p in w.output, name)
+                await until(lambda w=watch, n=name, p=shown: f'Name: "{n}"' in w.output and p in w.output)
 
         for rpc in (first.rpc, one.rpc):
             await insist("query", "load", "?", rpc=rpc, on=[f"Ack from '{name}'" for name in ALL_ALIVE])
@@ -83,11 +73,11 @@ async def test_the_serf_command_line_works_against_a_dkv_agent(tmp_path: Path) -
         assert "EventMemberJoin: s1" in watch.output
 
         await serf("tags", "-set", "rack=7", rpc=one.rpc)
-        await until_told(lambda: tags_of(first, "n1"), {"role": "dkv", "id": "n1.0123abcd", "rack": "7"})
+        await until(lambda: tags_of(first, "n1"), {"role": "dkv", "id": "n1.0123abcd", "rack": "7"})
         assert "cannot be changed" in await serf("tags", "-set", "id=8", rpc=one.rpc)
         own = {"role": "dkv", "id": "n1.0123abcd", "cluster": "c"}
         one.agent.set_tags(own)
-        await until_told(lambda: tags_of(first, "n1"), own | {"rack": "7"})
+        await until(lambda: tags_of(first, "n1"), own | {"rack": "7"})
         assert "no such" in await serf("join", "no..name", rpc=one.rpc)
         assert "Successfully joined" in await serf("join", f"127.0.0.1:{first.address.port}", rpc=one.rpc)
 
@@ -102,22 +92,22 @@ async def lose_an_agent(made: World) -> None:
     one, two, first, second = await cluster(made, None)
     await second.kill()
     for ours in (one, two):
-        await until(lambda ours=ours: ours.view()["s2"] is FAILED, f"s2 failed at {ours.name}")
-    await until_told(first.view, ALL_ALIVE | {"s2": "failed"})
+        await until(lambda ours=ours: ours.view()["s2"] is FAILED)
+    await until(first.view, ALL_ALIVE | {"s2": "failed"})
     await first.command("force-leave", "s2")
     for ours in (one, two):
-        await until(lambda ours=ours: ours.sees(n1=ALIVE, n2=ALIVE, s1=ALIVE, s2=LEFT), f"s2 left at {ours.name}")
+        await until(lambda ours=ours: ours.sees(n1=ALIVE, n2=ALIVE, s1=ALIVE, s2=LEFT))
 
 
 async def lose_one_of_ours(made: World) -> None:
     one, two, first, second = await cluster(made, KEY)
     await two.agent.stop()
-    await until(lambda: one.view()["n2"] is FAILED, "n2 failed at n1")
+    await until(lambda: one.view()["n2"] is FAILED)
     for theirs in (first, second):
-        await until_told(theirs.view, ALL_ALIVE | {"n2": "failed"})
+        await until(theirs.view, ALL_ALIVE | {"n2": "failed"})
     await serf("force-leave", "n2", rpc=one.rpc)
     for theirs in (first, second):
-        await until_told(theirs.view, ALL_ALIVE | {"n2": "left"})
+        await until(theirs.view, ALL_ALIVE | {"n2": "left"})
     assert one.sees(n1=ALIVE, n2=LEFT, s1=ALIVE, s2=ALIVE)
 
 
@@ -128,14 +118,14 @@ async def test_a_member_that_leaves_gracefully_is_seen_as_left_and_never_as_fail
         watch = await made.watch(first.rpc)
         await two.agent.leave(30.0)
         assert "Graceful leave complete" in await second.command("leave")
-        await until(lambda: one.sees(n1=ALIVE, n2=LEFT, s1=ALIVE, s2=LEFT), f"both left at n1: {one.view()}")
-        await until_told(first.view, {"n1": "alive", "s1": "alive", "n2": "left", "s2": "left"})
+        await until(lambda: one.sees(n1=ALIVE, n2=LEFT, s1=ALIVE, s2=LEFT))
+        await until(first.view, {"n1": "alive", "s1": "alive", "n2": "left", "s2": "left"})
         await two.agent.stop()
         assert "Graceful leave complete" in await serf("leave", rpc=one.rpc)
-        await until(lambda: one.departed, "the node hears of it")
-        await until_told(first.view, {"n1": "left", "s1": "alive", "n2": "left", "s2": "left"})
+        await until(lambda: one.departed)
+        await until(first.view, {"n1": "left", "s1": "alive", "n2": "left", "s2": "left"})
         assert not two.departed
-        await until(lambda: "EventMemberLeave: n1" in watch.output, "the agent's log")
+        await until(lambda: "EventMemberLeave: n1" in watch.output)
         # Of s2 there may be one: an agent that leaves tells it so seldom that not everybody hears in time.
         assert "EventMemberFailed: n" not in watch.output
         assert FAILED not in one.statuses["n2"]
@@ -149,13 +139,13 @@ async def test_a_paused_member_refutes_the_suspicion_of_failure_after_it_resumes
         child = await made.child("n2", one.agent.address)
         theirs = await made.serf("s1", "-profile=wan", join=one.agent.address)  # Its suspicions also last 30 s.
         everybody = dict.fromkeys(("n1", "n2", "s1"), "alive")
-        await until_told(theirs.view, everybody)
-        await until(lambda: one.sees(n1=ALIVE, n2=ALIVE, s1=ALIVE), "all at n1")
+        await until(theirs.view, everybody)
+        await until(lambda: one.sees(n1=ALIVE, n2=ALIVE, s1=ALIVE))
         process = {"n2": child, "s1": theirs}[paused]
         process.signal(signal.SIGSTOP)
-        await until(lambda: one.agent.figures().suspected, "it is suspected")
+        await until(lambda: one.agent.figures().suspected)
         process.signal(signal.SIGCONT)
-        await until(lambda: not one.agent.figures().suspected, "nobody is any more")
+        await until(lambda: not one.agent.figures().suspected)
         assert one.statuses[paused] == [ALIVE]
         assert await theirs.view() == everybody
 
@@ -171,11 +161,11 @@ async def test_key_rotation_works_across_dkv_and_serf_agents(tmp_path: Path) -> 
         listed = await insist("keys", "-list", rpc=two.rpc, on=[f"{new}  [4/4]"])
         assert old not in listed
         keyring = tmp_path / "n2" / "keyring.json"
-        await until(lambda: keyring.exists() and old not in keyring.read_text(), "the keyring on disk")
+        await until(lambda: keyring.exists() and old not in keyring.read_text())
         await two.agent.stop()
         two = await made.ours("n2", keyring=KEY, address=two.agent.address)
-        await until(lambda: two.sees(n1=ALIVE, n2=ALIVE, s1=ALIVE, s2=ALIVE), f"n2 again: {two.view()}")
-        await until_told(second.view, ALL_ALIVE)
+        await until(lambda: two.sees(n1=ALIVE, n2=ALIVE, s1=ALIVE, s2=ALIVE))
+        await until(second.view, ALL_ALIVE)
 
 
 @pytest.mark.asyncio
@@ -184,12 +174,12 @@ async def test_a_name_conflict_is_won_by_the_member_that_the_others_already_know
         one, two, first, second = await cluster(made, None)
         twin = await made.ours("s1", join=(one.agent.address,))
         agent = await made.serf("n2", join=one.agent.address)
-        await until(lambda: twin.name_lost, "our twin of s1 is silent")
+        await until(lambda: twin.name_lost)
         await agent.wait()  # the agent that called itself n2 ends
         assert not two.name_lost
         assert first.running
         for theirs in (first, second):
-            await until_told(theirs.view, ALL_ALIVE)
+            await until(theirs.view, ALL_ALIVE)
         assert {member.name: member.address for member in one.agent.members()} == {
             "n1": one.agent.address,
             "n2": two.agent.address,

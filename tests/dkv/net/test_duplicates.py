@@ -1,20 +1,13 @@
 """Of two processes with one identity, only the one at the member's address is heard."""
 
-import asyncio
-
 import pytest
 
 from dkv.net.options import Options
+from tests.waiting import until
 
 pytestmark = pytest.mark.asyncio
 
 FAST = Options(ping_interval_s=0.1, silent_pings_max=5)
-
-
-async def until(fact):
-    async with asyncio.timeout(30):
-        while not fact():  # noqa: ASYNC110 - a refusal has no callback
-            await asyncio.sleep(0.01)
 
 
 @pytest.mark.slow

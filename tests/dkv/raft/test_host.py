@@ -3,7 +3,7 @@
 import asyncio
 import threading
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from types import SimpleNamespace
 from typing import Any
 
@@ -32,6 +32,7 @@ from dkv.raft.storage.space import Room, room_on
 from dkv.raft.waiters import FutureTicket
 from dkv.runtime.clock import MonotonicClock
 from dkv.runtime.metrics import Metrics
+from tests.waiting import until
 
 pytestmark = pytest.mark.plain
 
@@ -211,16 +212,9 @@ class Scene:
         )
         self.host.add(self.replica, self.source)  # type: ignore[arg-type]
 
-    async def wait(self, condition: Callable[[], Any]) -> None:
-        for _ in range(10_000):
-            if condition():
-                return
-            await asyncio.sleep(0.001)
-        raise AssertionError(f"waited in vain; {self.diary}")
-
     async def fresh(self) -> None:
         """Wait for the first turn and forget it."""
-        await self.wait(lambda: self.host.turns == 1)
+        await until(lambda: self.host.turns == 1)
         self.diary.clear()
 
 
@@ -242,7 +236,7 @@ TURN = ["hand over", "tick", "commit"]
 @pytest.mark.asyncio
 async def test_replies_are_sent_only_after_the_disk_commit(scene: Scene) -> None:
     scene.host.deliver("n2.bb", GROUP, encode(HigherTerm(term=3)))
-    await scene.wait(lambda: scene.host.turns == 2)
+    await until(lambda: scene.host.turns == 2)
     assert scene.diary == ["receive n2.bb", *TURN, "send n2.bb 1", "settle"]
 
 
@@ -250,7 +244,7 @@ async def test_replies_are_sent_only_after_the_disk_commit(scene: Scene) -> None
 async def test_messages_that_do_not_depend_on_saved_state_are_sent_before_the_disk_commit(scene: Scene) -> None:
     scene.replica.early.append(("n3.cc", HigherTerm(term=3)))
     scene.host.deliver("n2.bb", GROUP, encode(HigherTerm(term=3)))
-    await scene.wait(lambda: scene.host.turns == 2)
+    await until(lambda: scene.host.turns == 2)
     assert scene.diary == ["receive n2.bb", "hand over", "tick", "send n3.cc 1", "commit", "send n2.bb 1", "settle"]
 
 
@@ -259,7 +253,7 @@ async def test_fault_injection_points_for_sending_and_answering_are_reached_in_o
     scene = Scene(with_points=True)
     await scene.fresh()
     scene.host.deliver("n2.bb", GROUP, encode(HigherTerm(term=3)))
-    await scene.wait(lambda: scene.host.turns == 2)
+    await until(lambda: scene.host.turns == 2)
     send = ["point send.before", "send n2.bb 1", "point send.after"]
     assert scene.diary == ["receive n2.bb", *TURN, *send, "point answer.before", "settle"]
     await scene.host.stop()
@@ -284,7 +278,7 @@ async def test_queued_events_are_handled_in_order_and_share_one_disk_commit(scen
 async def test_the_raft_loop_keeps_running_only_while_a_replica_has_work(scene: Scene) -> None:
     scene.replica.busy_turns = 3
     scene.host.wake()
-    await scene.wait(lambda: scene.host.turns == 5)
+    await until(lambda: scene.host.turns == 5)
     await asyncio.sleep(0.01)
     assert scene.host.turns == 5
 
@@ -295,7 +289,7 @@ async def test_the_raft_loop_skips_groups_that_have_no_work(scene: Scene) -> Non
     other.group = 2
     scene.host.add(other, FakeSource())
     scene.host.deliver("n2.bb", 2, encode(Vote(term=1)))
-    await scene.wait(lambda: "settle" in other.diary)
+    await until(lambda: "settle" in other.diary)
     assert scene.diary == ["commit", "send n2.bb 1"]
 
 
@@ -306,7 +300,7 @@ async def test_a_group_is_removed_only_after_background_file_work_has_finished(s
     scene.host.background(may_end.wait, lambda outcome: scene.diary.append("flushed"), GROUP)
     removal = asyncio.ensure_future(scene.host.remove(GROUP, ShuttingDown("It moves.")))
     scene.host.wake()
-    await scene.wait(lambda: "settle" in scene.diary)
+    await until(lambda: "settle" in scene.diary)
     may_end.set()
     await removal
     assert [each for each in scene.diary if each in ("flushed", "close")] == ["flushed", "close"]
@@ -326,7 +320,7 @@ async def test_removing_a_group_fails_only_the_queued_requests_of_that_group(sce
     scene.host.begin_wait_applied(GROUP, 7, float("inf"), ticket)
     await scene.host.remove(GROUP, moved)
     assert ticket.future.exception() is moved
-    await scene.wait(lambda: "settle" in other.diary)
+    await until(lambda: "settle" in other.diary)
     assert other.diary[:2] == ["up n2.bb", "receive n2.bb"]
     assert (scene.diary, scene.replica.tickets) == (["commit", "send n2.bb 1"], [])
 
@@ -340,7 +334,7 @@ async def test_groups_can_be_added_and_removed_while_a_slow_disk_is_always_busy(
     scene.replica.close = lambda error: scene.diary.append("close") or ()
     scene.host.wake()
     for waiting in (scene.host.between_turns, lambda: scene.host.remove(GROUP, ShuttingDown("It moves."))):
-        await scene.wait(lambda: scene.host.phase is Phase.WRITING)
+        await until(lambda: scene.host.phase is Phase.WRITING)
         turns = scene.host.turns
         async with asyncio.timeout(60):
             await waiting()
@@ -353,7 +347,7 @@ async def test_an_expired_replica_timer_wakes_the_raft_loop(scene: Scene, monkey
     timers = iter([MonotonicClock().now() + 0.02])
     monkeypatch.setattr(scene.replica, "next_timer", lambda: next(timers, float("inf")))
     scene.host.wake()
-    await scene.wait(lambda: scene.host.turns == 3)
+    await until(lambda: scene.host.turns == 3)
     assert scene.diary == [*TURN, "settle"] * 2
 
 
@@ -372,7 +366,7 @@ async def test_a_full_inbox_drops_frames(scene: Scene, monkeypatch: pytest.Monke
     monkeypatch.setattr(host_module, "INBOX_BYTES_MAX", 2 * len(frame))
     for _ in range(3):
         scene.host.deliver("n2.bb", GROUP, frame)
-    await scene.wait(lambda: scene.host.turns == 2)
+    await until(lambda: scene.host.turns == 2)
     assert scene.diary.count("receive n2.bb") == 2
     assert scene.host.refused_frames == {"inbox_full": 1}
     scene.host.deliver("n2.bb", GROUP, frame)
@@ -386,7 +380,7 @@ async def test_a_full_disk_stalls_the_raft_loop_until_a_retried_commit_succeeds(
     monkeypatch.setattr(host_module, "STALL_RETRY_S", 0.02)
     scene.storage.errors = [DiskFull("full")] * 3
     write = asyncio.ensure_future(scene.host.add_voter(GROUP, "n3.cc", soon()))
-    await scene.wait(lambda: scene.host.phase is Phase.STALLED)
+    await until(lambda: scene.host.phase is Phase.STALLED)
     assert {error.code for error in scene.source.refused} == {"NO_SPACE"}
     with pytest.raises(NoSpace) as refusal:
         scene.host.space.check()
@@ -394,7 +388,7 @@ async def test_a_full_disk_stalls_the_raft_loop_until_a_retried_commit_succeeds(
     scene.host.deliver("n2.bb", GROUP, encode(HigherTerm(term=3)))
     assert not write.done()
     await write
-    await scene.wait(lambda: "send n2.bb 1" in scene.diary)
+    await until(lambda: "send n2.bb 1" in scene.diary)
     again = ["make room", "commit"]
     assert scene.diary[:10] == ["add n3.cc", "hand over", "tick", "commit", *again, *again, *again]
     assert scene.diary[10:] == ["settle", "receive n2.bb", *TURN, "send n2.bb 1", "settle"]
@@ -407,17 +401,17 @@ async def test_the_event_loop_is_not_blocked_by_commits_to_a_disk_known_to_be_sl
     monkeypatch.setattr(flush_times, "COMMIT_S_MAX", -1.0)
     scene.storage.wrote = True
     scene.host.wake()
-    await scene.wait(lambda: scene.host.turns == 2)
+    await until(lambda: scene.host.turns == 2)
     scene.diary.clear()
     scene.storage.errors = [DiskFull("full")]
     scene.storage.may_end.clear()
     scene.host.deliver("n2.bb", GROUP, encode(HigherTerm(term=3)))
-    await scene.wait(lambda: scene.host.phase is Phase.WRITING)
+    await until(lambda: scene.host.phase is Phase.WRITING)
     scene.host.deliver("n3.cc", GROUP, encode(HigherTerm(term=3)))
     await asyncio.sleep(0.01)
     assert scene.diary == ["receive n2.bb", *TURN], "no other turn, and no word to anybody"
     scene.storage.may_end.set()
-    await scene.wait(lambda: scene.host.turns == 4)
+    await until(lambda: scene.host.turns == 4)
     first = ["make room", "commit", "send n2.bb 1", "settle"]
     assert scene.diary == ["receive n2.bb", *TURN, *first, "receive n3.cc", *TURN, "send n3.cc 1", "settle"]
 
@@ -439,12 +433,12 @@ async def test_disk_speed_is_measured_again_on_the_event_loop_if_cpu_load_slowed
     scene.storage.may_end.clear()
     scene.replica.busy_turns = 3
     scene.host.wake()
-    await scene.wait(lambda: len(on_loop) == 2)
+    await until(lambda: len(on_loop) == 2)
     until_s = time.thread_time() + 0.02
     while time.thread_time() < until_s:
         pass
     scene.storage.may_end.set()
-    await scene.wait(lambda: len(on_loop) == 4)
+    await until(lambda: len(on_loop) == 4)
     assert on_loop == [True, False, True, False]
 
 
@@ -453,19 +447,19 @@ async def test_reads_go_on_while_a_slow_commit_runs(scene: Scene, monkeypatch: p
     monkeypatch.setattr(flush_times, "COMMIT_S_MAX", -1.0)
     scene.storage.wrote = True
     scene.host.wake()
-    await scene.wait(lambda: scene.host.turns == 2)
+    await until(lambda: scene.host.turns == 2)
     scene.storage.may_end.clear()
     scene.diary.clear()
     scene.host.wake()
-    await scene.wait(lambda: "commit" in scene.diary)
+    await until(lambda: "commit" in scene.diary)
     scene.diary.clear()
     scene.replica.serve_reads = lambda: scene.replica.early.append(("n2.bb", ReadProbeReply(1, 7)))
     scene.host.deliver("n3.cc", GROUP, encode(HigherTerm(term=3)))
     scene.host.deliver("n2.bb", GROUP, encode(ReadProbe(1, 7)))
-    await scene.wait(lambda: "send n2.bb 1" in scene.diary)
+    await until(lambda: "send n2.bb 1" in scene.diary)
     assert scene.diary == ["receive n2.bb", "send n2.bb 1"]
     scene.storage.may_end.set()
-    await scene.wait(lambda: "receive n3.cc" in scene.diary)
+    await until(lambda: "receive n3.cc" in scene.diary)
 
 
 @pytest.mark.asyncio
@@ -473,7 +467,7 @@ async def test_results_of_earlier_entries_are_delivered_while_a_slow_disk_commit
     scene.host.flush_times.quickest_s = 0.002
     scene.storage.may_end.clear()
     scene.host.wake()
-    await scene.wait(lambda: "commit" in scene.diary)
+    await until(lambda: "commit" in scene.diary)
     scene.diary.clear()
     scene.replica.advance = lambda: setattr(scene.replica, "applied_index", 4)
     scene.replica.deliver_outcomes = lambda: scene.diary.append("release")
@@ -491,7 +485,7 @@ async def test_a_commit_with_nothing_to_write_does_not_use_a_background_thread(s
     scene.storage.has_work = lambda: False
     scene.storage.commit = lambda: threads.append(threading.current_thread())
     scene.host.wake()
-    await scene.wait(lambda: threads)
+    await until(lambda: threads)
     assert threads == [threading.current_thread()]
 
 
@@ -500,7 +494,7 @@ async def test_reads_are_served_without_an_iteration_of_the_raft_loop(scene: Sce
     scene.replica.serve_reads = lambda: scene.replica.early.append(("n2.bb", ReadProbe(1, 8)))
     scene.host.deliver("n2.bb", GROUP, encode(ReadProbeReply(1, 7)))
     scene.host.wake_reads(GROUP)
-    await scene.wait(lambda: "send n2.bb 1" in scene.diary)
+    await until(lambda: "send n2.bb 1" in scene.diary)
     assert (scene.diary, scene.host.turns) == (["receive n2.bb", "send n2.bb 1"], 1)
 
 
@@ -508,7 +502,7 @@ async def test_reads_are_served_without_an_iteration_of_the_raft_loop(scene: Sce
 async def test_a_read_wakes_the_raft_loop_if_the_current_term_is_not_yet_on_disk(scene: Scene) -> None:
     scene.replica.is_term_durable = False
     scene.host.wake_reads(GROUP)
-    await scene.wait(lambda: scene.host.turns == 2)
+    await until(lambda: scene.host.turns == 2)
 
 
 @pytest.mark.asyncio
@@ -539,10 +533,10 @@ async def test_a_fatal_error_in_a_threaded_commit_to_a_slow_disk_stops_the_node(
     monkeypatch.setattr(flush_times, "COMMIT_S_MAX", -1.0)
     scene.storage.wrote = True
     scene.host.wake()
-    await scene.wait(lambda: scene.host.turns == 2)
+    await until(lambda: scene.host.turns == 2)
     scene.storage.errors = [FatalError("fsync lied")]
     scene.host.wake()
-    await scene.wait(lambda: scene.dead)
+    await until(lambda: scene.dead)
     assert (scene.host.phase, scene.host.turns) == (Phase.ENDED, 2)
 
 
@@ -571,7 +565,7 @@ async def test_storage_enters_space_saving_mode_on_a_nearly_full_disk_without_cl
     for free, sparing in ((999, True), (1 << 30, False)):
         scene.storage.free, turns = free, scene.host.turns
         scene.host.wake()
-        await scene.wait(lambda before=turns: scene.host.turns > before)
+        await until(lambda before=turns: scene.host.turns > before)
         assert scene.storage.sparing is sparing
 
 
@@ -624,7 +618,7 @@ async def test_a_fatal_error_in_the_raft_loop_stops_the_node_before_any_message_
     else:
         scene.storage.errors = [error]
     scene.host.deliver("n2.bb", GROUP, encode(HigherTerm(term=3)))
-    await scene.wait(lambda: scene.dead)
+    await until(lambda: scene.dead)
     scene.host.wake()
     await asyncio.sleep(0.01)
     assert scene.dead == [error]
@@ -649,7 +643,7 @@ async def test_a_timeout_is_reported_as_unknown_outcome_for_a_change_and_not_app
 async def test_a_request_queued_during_a_disk_stall_times_out_as_not_applied(scene: Scene) -> None:
     scene.storage.errors = [DiskFull("full")] * 10_000
     scene.host.wake()
-    await scene.wait(lambda: scene.host.phase is Phase.STALLED)
+    await until(lambda: scene.host.phase is Phase.STALLED)
     with pytest.raises(Timeout) as late:
         await applied(scene, 9, MonotonicClock().now() + 0.03)
     assert late.value.outcome is Outcome.NOT_APPLIED
@@ -664,17 +658,17 @@ async def test_results_and_errors_of_background_work_are_delivered_by_the_raft_l
         scene.diary.append(f"done {outcome!r}")
 
     scene.host.background(lambda: 42, note)
-    await scene.wait(lambda: "done 42" in scene.diary)
+    await until(lambda: "done 42" in scene.diary)
     assert scene.diary[:2] == ["done 42", "hand over"]
     scene.host.background(fail, note)
-    await scene.wait(lambda: "done OSError('no')" in scene.diary)
+    await until(lambda: "done OSError('no')" in scene.diary)
 
 
 @pytest.mark.asyncio
 async def test_stopping_the_host_fails_pending_requests_and_ends_the_raft_loop(scene: Scene) -> None:
     scene.replica.answers = False
     write = asyncio.ensure_future(scene.host.add_voter(GROUP, "n3.cc", soon()))
-    await scene.wait(lambda: scene.host.turns == 2)
+    await until(lambda: scene.host.turns == 2)
     await scene.host.stop()
     with pytest.raises(ShuttingDown) as ended:
         await write
@@ -689,7 +683,7 @@ async def test_stopping_the_host_fails_pending_requests_and_ends_the_raft_loop(s
 async def test_registered_callbacks_run_at_the_very_end_of_a_raft_loop_iteration(scene: Scene) -> None:
     scene.host.after_turn.append(lambda: scene.diary.append("after"))
     scene.host.wake()
-    await scene.wait(lambda: "after" in scene.diary)
+    await until(lambda: "after" in scene.diary)
     assert scene.diary == [*TURN, "settle", "after"]
 
 
@@ -733,7 +727,7 @@ async def test_a_read_probe_is_answered_immediately_unless_a_full_disk_stalls_th
     assert scene.diary == ["send n2.bb 1"]
     scene.storage.errors = [DiskFull("full")] * 1000
     scene.host.wake()
-    await scene.wait(lambda: scene.host.space.full)
+    await until(lambda: scene.host.space.full)
     scene.diary.clear()
     scene.host.deliver("n2.bb", GROUP, encode(ReadProbe(1, 2)))
     assert scene.diary == []
@@ -743,7 +737,7 @@ async def test_a_read_probe_is_answered_immediately_unless_a_full_disk_stalls_th
 async def test_periodic_callbacks_also_run_when_the_raft_loop_is_woken_explicitly(scene: Scene) -> None:
     scene.host.now_and_then.append(lambda: scene.diary.append("now and then"))
     scene.host.wake()
-    await scene.wait(lambda: "now and then" in scene.diary)
+    await until(lambda: "now and then" in scene.diary)
     assert scene.diary == [*TURN, "settle", "now and then"]
 
 
@@ -763,5 +757,5 @@ async def test_a_partly_received_message_counts_as_leader_contact_only_for_appen
     scene.host.channels[99] = SimpleNamespace()
     scene.host.arriving("n2", group, encode(message)[:2])
     scene.host.wake()
-    await scene.wait(lambda: "settle" in scene.diary)
+    await until(lambda: "settle" in scene.diary)
     assert ("bytes n2" in scene.diary) == counts

@@ -1,6 +1,5 @@
 """The turn's timer under a clock that lies: it rings when the *node's* time has come."""
 
-import asyncio
 from collections.abc import AsyncIterator, Callable
 from typing import Any
 
@@ -11,6 +10,7 @@ from dkv.faults.clock import ClockFaults
 from dkv.raft.host import Host
 from dkv.runtime.clock import MonotonicClock
 from dkv.runtime.metrics import Metrics
+from tests.waiting import until
 
 pytestmark = pytest.mark.plain
 
@@ -81,13 +81,11 @@ class Scene:
         self.faults.on_change.append(self.host.clock_changed)
         self.host.add(self.sleeper, Source())  # type: ignore[arg-type]
 
-    async def until(self, fact: Callable[[], bool]) -> float:
+    async def time_until(self, fact: Callable[[], bool]) -> float:
         """Real seconds that it took."""
         real = MonotonicClock()
         began = real.now()
-        async with asyncio.timeout(30):
-            while not fact():  # noqa: ASYNC110 - facts of a host that tells nobody
-                await asyncio.sleep(0.001)
+        await until(fact)
         return real.now() - began
 
     async def sleep_until(self, ahead_s: float) -> None:
@@ -98,7 +96,7 @@ class Scene:
     async def turn(self) -> None:
         ticks = self.sleeper.ticks
         self.host.wake()
-        await self.until(lambda: self.sleeper.ticks > ticks)
+        await self.time_until(lambda: self.sleeper.ticks > ticks)
         assert self.host._timer.due < float("inf") or self.sleeper.due == float("inf")
 
     def rings(self) -> bool:
@@ -122,7 +120,7 @@ async def test_a_forward_clock_jump_fires_a_timer_that_was_hours_away(scene: Sce
     await scene.sleep_until(10_000.0)
     scene.start_counting()
     scene.faults.set({"monotonic": {"jump_s": 10_001.0}})
-    await scene.until(scene.rings)
+    await scene.time_until(scene.rings)
 
 
 @pytest.mark.slow
@@ -131,7 +129,7 @@ async def test_speeding_up_the_clock_fires_an_already_set_timer_early(scene: Sce
     await scene.sleep_until(200.0)
     scene.start_counting()
     scene.faults.set({"monotonic": {"rate": 100.0}})
-    await scene.until(scene.rings)
+    await scene.time_until(scene.rings)
 
 
 @pytest.mark.asyncio
@@ -139,7 +137,7 @@ async def test_a_slowed_clock_fires_the_timer_late(scene: Scene) -> None:
     scene.faults.set({"monotonic": {"rate": 0.1}})
     await scene.sleep_until(0.02)
     scene.start_counting()
-    assert await scene.until(scene.rings) > 0.15
+    assert await scene.time_until(scene.rings) > 0.15
 
 
 @pytest.mark.asyncio
@@ -147,4 +145,4 @@ async def test_a_backward_clock_jump_delays_the_timer(scene: Scene) -> None:
     await scene.sleep_until(0.05)
     scene.start_counting()
     scene.faults.set({"monotonic": {"jump_s": -0.3}})
-    assert await scene.until(scene.rings) > 0.2
+    assert await scene.time_until(scene.rings) > 0.2

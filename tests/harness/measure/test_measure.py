@@ -29,7 +29,7 @@ from dkv_harness.results.record import Limit, Requests, Result, SearchStep
 
 from tests.benchmarks.known_capacity import serving
 from tests.harness.compare.load_tests import BUSY_MACHINE, FAILED
-from tests.system.processes import eventually
+from tests.waiting import eventually
 
 
 def search(limit_per_s, limited_by):

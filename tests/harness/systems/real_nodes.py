@@ -1,9 +1,8 @@
 """Starts real processes of adapted systems, and waits for them."""
 
-import asyncio
 import shlex
 import sys
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
@@ -18,12 +17,6 @@ from tests.harness.command import PORT_OFFSET
 
 PATIENCE_S = 90.0
 STORE = shlex.join([sys.executable, str(Path(__file__).with_name("maelstrom_store.py"))])
-
-
-async def until(is_so: Callable[[], Any]) -> None:
-    async with asyncio.timeout(PATIENCE_S):
-        while not is_so():  # noqa: ASYNC110
-            await asyncio.sleep(0.05)
 
 
 def is_gone(process: psutil.Process) -> bool:

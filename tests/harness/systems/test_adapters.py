@@ -33,7 +33,8 @@ from dkv_harness.systems.supervised import adapted
 from dkv_harness.systems.supervised.adapted import AdaptedSystem
 
 from tests.harness.command import PORT_OFFSET
-from tests.harness.systems.real_nodes import PATIENCE_S, is_gone, until
+from tests.harness.systems.real_nodes import PATIENCE_S, is_gone
+from tests.waiting import until
 
 
 async def agreed_digest(system: AdaptedSystem) -> str | None:

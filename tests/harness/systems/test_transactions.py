@@ -16,8 +16,9 @@ from dkv_harness.systems.clients.adapted_client import AdaptedClient
 
 from tests.harness.command import PORT_OFFSET, Harness
 from tests.harness.systems.memory_store import Memory, MemoryTransaction, judged
-from tests.harness.systems.real_nodes import PATIENCE_S, is_gone, one_node, until
+from tests.harness.systems.real_nodes import PATIENCE_S, is_gone, one_node
 from tests.harness.virtual_time import run
+from tests.waiting import until
 
 NO_DRIVER = "no asyncpg: the extra postgresql has it"
 

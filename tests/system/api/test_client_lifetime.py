@@ -9,7 +9,8 @@ import pytest
 
 from dkv.client import AsyncClient, Client, DkvError
 from dkv.client.locking import locks
-from tests.system.processes import PATIENCE_S, Process, cluster, eventually, leading
+from tests.system.processes import PATIENCE_S, Process, cluster, leading
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

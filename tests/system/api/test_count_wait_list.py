@@ -14,7 +14,8 @@ from dkv.slots import SLOTS, slot_of
 from tests.system.chaos_command import chaos
 from tests.system.commands import answer, dkv
 from tests.system.kept_data import settle
-from tests.system.processes import PATIENCE_S, Process, cluster, eventually, leading
+from tests.system.processes import PATIENCE_S, Process, cluster, leading
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

@@ -5,7 +5,8 @@ import json
 import pytest
 
 from dkv.client import Client, Set
-from tests.system.processes import PATIENCE_S, cluster, eventually, leading, with_root_token
+from tests.system.processes import PATIENCE_S, cluster, leading, with_root_token
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

@@ -28,8 +28,9 @@ from dkv.kv.properties import IN_TRANSACTIONS, ON_LOCKS
 from dkv.slots import slot_of
 from tests.system.commands import dkv
 from tests.system.kept_data import ROOT_TOKEN, found, settle
-from tests.system.processes import PATIENCE_S, cluster, eventually, leading
+from tests.system.processes import PATIENCE_S, cluster, leading
 from tests.system.releases import PREVIOUS, released
+from tests.waiting import eventually
 
 BEFORE = ("1", 9)
 """What a key or a lock is before its command: the value or label, and the hours that it has left."""

@@ -12,7 +12,7 @@ from dkv.client.requests.advice import WAIT_LONGER
 from dkv.kv.features import USUAL
 from dkv.protocol.error_body import FIELDS
 from tests.dkv.api.conftest import start_edge  # noqa: F401 - a fixture
-from tests.system.processes import eventually
+from tests.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio]
 

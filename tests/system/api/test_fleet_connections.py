@@ -20,8 +20,9 @@ from dkv.client.kernel import probes
 from dkv.client.requests.protocol import Request
 from dkv.client.requests.steps import Send
 from dkv.client.transport.pool_sync import Pool
-from tests.system.processes import PATIENCE_S, cluster, eventually, leading
+from tests.system.processes import PATIENCE_S, cluster, leading
 from tests.system.watching import rest
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 WATCHERS = 70

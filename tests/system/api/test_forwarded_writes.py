@@ -8,8 +8,9 @@ import pytest
 
 from dkv.client import Client
 from tests.system.kept_data import settle
-from tests.system.processes import PATIENCE_S, cluster, eventually
+from tests.system.processes import PATIENCE_S, cluster
 from tests.system.releases import PREVIOUS, released
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

@@ -9,7 +9,8 @@ import pytest
 import dkv
 from dkv.client import Client
 from dkv.errors import NoSpace
-from tests.system.processes import PATIENCE_S, Process, Start, eventually
+from tests.system.processes import PATIENCE_S, Process, Start
+from tests.waiting import eventually
 
 LIMIT_BYTES = 2**20
 TENTH = "v" * (LIMIT_BYTES // 10)

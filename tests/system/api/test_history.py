@@ -19,8 +19,9 @@ from dkv.kv.features import KEPT_HISTORY, USUAL
 from dkv.kv.versions.recording import DELETED_KEYS_MAX, VERSIONS_MAX
 from tests.system.commands import answer, dkv
 from tests.system.kept_data import settle
-from tests.system.processes import PATIENCE_S, Process, Start, cluster, eventually, leading
+from tests.system.processes import PATIENCE_S, Process, Start, cluster, leading
 from tests.system.releases import PREVIOUS, released
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

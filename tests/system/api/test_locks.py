@@ -16,7 +16,8 @@ from dkv.client import AsyncClient, Client, Locked, LockLost
 from dkv.client.locking import locks
 from tests.free_ports import free_pair
 from tests.system.commands import dkv
-from tests.system.processes import PATIENCE_S, Process, Start, cluster, eventually, leading
+from tests.system.processes import PATIENCE_S, Process, Start, cluster, leading
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

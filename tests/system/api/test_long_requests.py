@@ -17,7 +17,8 @@ from dkv.client.locking import locks
 from tests.benchmarks.waits import by_client, measure
 from tests.dkv.client.cancelling import finish_cleanups
 from tests.system.long_requests import ANSWERED, ENDED, GAVE_UP, TTL_S, Asyncio, Blocking, Command, Http
-from tests.system.processes import PATIENCE_S, Process, cluster, eventually, leading
+from tests.system.processes import PATIENCE_S, Process, cluster, leading
+from tests.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 

@@ -15,8 +15,9 @@ from dkv.client.transport.pool_sync import Exchange
 from dkv.kv.features import USUAL
 from dkv.kv.idempotency import IDS_MAX
 from tests.system import kept_data
-from tests.system.processes import PATIENCE_S, Process, Start, cluster, eventually
+from tests.system.processes import PATIENCE_S, Process, Start, cluster
 from tests.system.releases import PREVIOUS, released
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 BATCH = 1000

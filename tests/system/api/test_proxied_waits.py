@@ -16,7 +16,8 @@ from dkv.api.admission.limits import AFTER_WAIT_S, TIMEOUT_S_MAX
 from dkv.api.routes.waits import WAIT_S_MAX
 from tests.pki import Pki
 from tests.system import haproxy, nginx
-from tests.system.processes import PATIENCE_S, eventually
+from tests.system.processes import PATIENCE_S
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

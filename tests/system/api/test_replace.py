@@ -12,8 +12,9 @@ from dkv.cli.replacement import compare, is_proven_unchanged
 from dkv.client import Client, Set
 from dkv.slots import slot_of
 from tests.system.commands import dkv
-from tests.system.processes import eventually, with_root_token
+from tests.system.processes import with_root_token
 from tests.system.testbed import PATIENCE_S
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

@@ -14,7 +14,8 @@ from dkv.errors import NodeExit
 from tests.rough.planted import OF_THE_STATE, PLACES, RETRIED
 from tests.rough.soak import first_messages, soaking
 from tests.system.chaos_command import chaos
-from tests.system.processes import PATIENCE_S, eventually
+from tests.system.processes import PATIENCE_S
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

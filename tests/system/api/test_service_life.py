@@ -13,7 +13,8 @@ import pytest
 
 from dkv.client import Client
 from tests.system.commands import dkv
-from tests.system.processes import PATIENCE_S, eventually
+from tests.system.processes import PATIENCE_S
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

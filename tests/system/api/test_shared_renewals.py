@@ -6,8 +6,9 @@ from contextlib import AsyncExitStack
 import pytest
 
 from dkv.client import AsyncClient, Client
-from tests.system.processes import PATIENCE_S, cluster, eventually, leading
+from tests.system.processes import PATIENCE_S, cluster, leading
 from tests.system.releases import PREVIOUS, released
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

@@ -13,8 +13,9 @@ import pytest
 from dkv.client import AsyncClient, Client, WatchEvent
 from dkv.errors import Compacted
 from dkv.kv.history import SAVED_BYTES_MIN
-from tests.system.processes import PATIENCE_S, Process, Start, cluster, eventually, leading
+from tests.system.processes import PATIENCE_S, Process, Start, cluster, leading
 from tests.system.watching import command, gathering, rest
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

@@ -17,9 +17,10 @@ from dkv.client import AsyncClient, Client, ClusterReplaced
 from tests.browser import browser, program
 from tests.paths import DOCS
 from tests.system.commands import dkv
-from tests.system.processes import PATIENCE_S, Process, Start, cluster, eventually
+from tests.system.processes import PATIENCE_S, Process, Start, cluster
 from tests.system.testbed import Testbed
 from tests.system.watching import command, gathering, rest
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

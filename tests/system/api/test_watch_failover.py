@@ -7,8 +7,9 @@ import pytest
 
 from dkv.client import AsyncClient, Client, Set
 from dkv.client.watches import watching
-from tests.system.processes import PATIENCE_S, eventually
+from tests.system.processes import PATIENCE_S
 from tests.system.watching import gathering
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

@@ -14,7 +14,8 @@ import pytest
 from dkv.cli.importer import Importer
 from dkv.client import AsyncClient, Client
 from tests.benchmarks.callers import metric
-from tests.system.processes import PATIENCE_S, cluster, eventually, leading
+from tests.system.processes import PATIENCE_S, cluster, leading
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

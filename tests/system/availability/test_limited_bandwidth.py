@@ -22,8 +22,8 @@ from dkv.client import Client
 from dkv.errors import DkvError
 from dkv.leadership.stuck_leader import CONFIRM_S, STUCK_S
 from tests.system.commands import SMALL_FILE, dkv
-from tests.system.processes import eventually
 from tests.system.testbed import PATIENCE_S
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

@@ -6,7 +6,8 @@ import urllib.request
 import pytest
 
 from dkv.client import Client
-from tests.system.processes import cluster, eventually, leading
+from tests.system.processes import cluster, leading
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

@@ -20,7 +20,8 @@ from dkv.client import Client
 from dkv.errors import ClientExit
 from dkv.slots import slot_of
 from tests.system.commands import SMALL_FILE
-from tests.system.processes import PATIENCE_S, cluster, eventually, leading
+from tests.system.processes import PATIENCE_S, cluster, leading
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

@@ -11,7 +11,7 @@ PRELUDE = """
 import ctypes, logging, os, signal, sys, time, traceback
 from dkv.client import Client
 from dkv.client.mirrors import cache, followers
-from tests.system.processes import eventually
+from tests.waiting import eventually
 
 logging.disable()
 followers.FRESH_S = 60

@@ -17,7 +17,8 @@ import pytest
 
 from dkv.client import Client
 from tests.pki import Pki
-from tests.system.processes import PATIENCE_S, eventually
+from tests.system.processes import PATIENCE_S
+from tests.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_starts]
 

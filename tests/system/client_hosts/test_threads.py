@@ -33,7 +33,7 @@ def test_locks_keys_and_mirrors_work_after_sentry_has_wrapped_threads(one_node):
 WITHOUT_NEW_THREADS = """
 import sys, threading, time
 from dkv.client import Client
-from tests.system.processes import eventually
+from tests.waiting import eventually
 
 told, failures = [], []
 threading.excepthook = failures.append

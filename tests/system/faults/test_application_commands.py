@@ -13,8 +13,9 @@ from dkv_harness.errors import UsageError
 from dkv_harness.systems.supervised.adapted_cluster import AdaptedCluster
 
 from tests.free_ports import free_pair
-from tests.system.locust_command import LOCUST, SHOP, run, started, wait
+from tests.system.locust_command import LOCUST, SHOP, run, started
 from tests.system.testbed import PATIENCE_S, Testbed
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 
@@ -53,7 +54,7 @@ def test_the_application_proxy_starts_only_once_an_application_is_registered(tmp
         assert "ended: web is cut off" in testbed.verb("heal")
     finally:
         testbed.down()
-    wait(lambda: not proxy.is_running())
+    eventually(lambda: not proxy.is_running())
 
 
 def test_healing_warns_about_application_faults_that_affected_no_traffic(testbed: Testbed) -> None:
@@ -80,7 +81,7 @@ def test_status_and_heal_report_an_application_fault_that_was_lost_because_the_p
     before = faults(testbed)
     (proxy,) = [child for child in proxies(testbed) if port in {each.laddr.port for each in child.net_connections()}]
     proxy.kill()
-    wait(lambda: faults(testbed) != before)
+    eventually(lambda: faults(testbed) != before)
     if is_started_again:
         assert exchange(address_of(testbed, "web"), "GET", "/status", timeout_s=PATIENCE_S).status == 200
     assert "LOST when the applications' proxy ended: web is cut off" in testbed.verb("status")
@@ -112,7 +113,7 @@ def test_the_example_shop_misses_its_stall_requirement_when_its_link_is_cut(test
     flags += ["--dkv-run-dir", str(testbed.run_dir.path), "--dkv-require", "stall<1s"]
     flags += ["--dkv-events", "app-cut shop; heal; app-reset idle"]
     with started(tmp_path, sys.executable, str(SHOP / "app.py"), str(port), DKV_NODES=address_of(testbed, "shop")):
-        wait(listens)
+        eventually(listens)
         code, told = run(tmp_path, *LOCUST, "-f", str(SHOP / "shop.py"), *flags)
     assert (code, "requirement MISSED: stall<1s" in told) == (1, True), told
     assert "event 3: WARNING: app-reset DID NOT FIRE (idle's " in told

@@ -19,7 +19,8 @@ from dkv_harness.errors import UsageError
 from dkv.client import AsyncClient, Client
 from tests.paths import ROOT
 from tests.system.locust_command import clean
-from tests.system.processes import PATIENCE_S, eventually
+from tests.system.processes import PATIENCE_S
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

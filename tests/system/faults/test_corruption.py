@@ -11,8 +11,9 @@ from dkv_harness.pytest_plugin import MakeCluster
 
 from tests.harness.command import Harness
 from tests.system.chaos_command import chaos
-from tests.system.processes import PATIENCE_S, eventually
+from tests.system.processes import PATIENCE_S
 from tests.system.testbed import Testbed
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

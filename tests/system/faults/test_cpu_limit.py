@@ -10,10 +10,10 @@ from contextlib import suppress
 import psutil
 import pytest
 from dkv_harness.cluster.supervision.control import ask
-from dkv_harness.runtime.awake_clock import AwakeDeadline
 from dkv_harness.survey.survey import State
 
-from tests.system.testbed import PATIENCE_S, Testbed
+from tests.system.testbed import Testbed
+from tests.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_starts]
 
@@ -35,13 +35,6 @@ def testbed(tmp_path):
     testbed.down()
 
 
-def wait_until(condition):
-    deadline = AwakeDeadline(PATIENCE_S)
-    while not condition():
-        assert not deadline.is_over
-        time.sleep(0.01)
-
-
 def facts(testbed, field):
     return [node[field] for node in ask(testbed.run_dir, "state")["nodes"]]
 
@@ -51,7 +44,7 @@ def up_busy(testbed, share):
     script = testbed.run_dir.path.with_name("busy_node.py")
     script.write_text(BUSY_NODE)
     testbed.verb("up", "1", "-d", "--cpu", str(share), "--node-command", f"'{sys.executable}' '{script}' serve")
-    wait_until(lambda: facts(testbed, "cpu_limit") == [share])
+    eventually(lambda: facts(testbed, "cpu_limit") == [share])
     return psutil.Process(*facts(testbed, "pid"))
 
 
@@ -63,7 +56,7 @@ def assert_limited(process, share):
     """A busy machine can only lengthen the time that the process needs."""
     began_s = time.monotonic()
     goal_s = cpu_s(process) + 3 * share
-    wait_until(lambda: cpu_s(process) >= goal_s)
+    eventually(lambda: cpu_s(process) >= goal_s)
     assert time.monotonic() - began_s > 1.5
 
 
@@ -97,25 +90,25 @@ def test_the_cpu_limiter_does_not_resume_a_paused_node_and_still_limits_it_after
 
 def test_killing_the_supervisor_leaves_no_throttled_node_suspended(testbed):
     process = up_busy(testbed, 0.1)
-    wait_until(lambda: process.status() == psutil.STATUS_STOPPED)
+    eventually(lambda: process.status() == psutil.STATUS_STOPPED)
     os.kill(testbed.run_dir.supervisor_pid(), signal.SIGKILL)
     with suppress(psutil.NoSuchProcess):
-        wait_until(lambda: process.status() == psutil.STATUS_ZOMBIE)
-    wait_until(lambda: testbed.run_dir.supervisor_pid() is None)
+        eventually(lambda: process.status() == psutil.STATUS_ZOMBIE)
+    eventually(lambda: testbed.run_dir.supervisor_pid() is None)
 
 
 def test_the_cpu_limit_applies_to_nodes_that_join_or_restart(testbed):
     testbed.verb("up", "2", "-d", "--production", "--cpu", "0.3")
     testbed.verb("add")
     testbed.verb("restart", "n2")
-    wait_until(lambda: facts(testbed, "cpu_limit") == [0.3] * 3)
+    eventually(lambda: facts(testbed, "cpu_limit") == [0.3] * 3)
 
 
 def test_the_cpu_limit_survives_a_cluster_restart_until_it_is_set_to_zero(testbed):
     testbed.verb("up", "1", "-d", "--cpu", "80m")
     testbed.down()
     assert "CPU limit 0.08" in testbed.verb("up", "-d")
-    wait_until(lambda: facts(testbed, "cpu_limit") == [0.08])
+    eventually(lambda: facts(testbed, "cpu_limit") == [0.08])
     testbed.down()
     assert "CPU limit" not in testbed.verb("up", "-d", "--cpu", "0")
     assert json.loads((testbed.run_dir.path / "cluster.json").read_text())["cpu"] == 0

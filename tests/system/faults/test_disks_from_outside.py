@@ -26,6 +26,7 @@ from dkv_harness.systems import Adapter, Connection, Node
 
 from tests.harness.command import PORT_OFFSET
 from tests.system.idle_adapter import Idle, Nowhere
+from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.root]
 
@@ -123,8 +124,7 @@ async def test_disk_faults_still_work_on_a_node_after_its_files_are_replaced(tmp
     system, lives = target.system, tmp_path / "nodes/n1/lives"
 
     async def until_life(number: int) -> None:
-        while not lives.exists() or len(lives.read_text()) < number:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+        await until(lambda: not (not lives.exists() or len(lives.read_text()) < number))
 
     await system.start()
     try:

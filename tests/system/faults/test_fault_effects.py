@@ -18,7 +18,8 @@ from dkv_harness.errors import UsageError
 from dkv_harness.faults.disk import mounts
 
 from dkv.client import Client, DkvError
-from tests.system.processes import PATIENCE_S, eventually
+from tests.system.processes import PATIENCE_S
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

@@ -9,7 +9,8 @@ from typing import Any
 import pytest
 
 from dkv.raft.storage.data_directory import default_reserve_bytes
-from tests.system.processes import Process, eventually, leading
+from tests.system.processes import Process, leading
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

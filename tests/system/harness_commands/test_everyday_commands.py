@@ -12,7 +12,7 @@ from dkv_harness.cluster.supervision.control import ask
 
 from dkv.client import Client
 from tests.harness.command import PORT_OFFSET, Harness
-from tests.system.processes import eventually
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

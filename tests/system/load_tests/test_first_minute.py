@@ -11,8 +11,8 @@ import sys
 import pytest
 from dkv_harness.cli.bench import LOADTESTS
 
-from tests.system.processes import eventually
 from tests.system.testbed import PATIENCE_S
+from tests.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_starts]
 

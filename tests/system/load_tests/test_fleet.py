@@ -16,8 +16,9 @@ from dkv_harness.load.verdict.blind_spots import WATCHERS_AGE_S_MAX
 from dkv.client import Client
 from tests.free_ports import free_pair
 from tests.paths import ROOT
-from tests.system.locust_command import AFTER, LOCUST, run, started, wait
+from tests.system.locust_command import AFTER, LOCUST, run, started
 from tests.system.testbed import PATIENCE_S
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 
@@ -113,14 +114,14 @@ def test_the_web_ui_shows_the_fleet_size_and_the_latency_of_each_request_name(on
             return ""
 
     def wait_until_shown(text):
-        wait(lambda: text in ask("/dkv/section"))
+        eventually(lambda: text in ask("/dkv/section"))
 
     (tmp_path / "locustfile.py").write_text(FLEET)
     port, _ = free_pair()
     url = f"http://127.0.0.1:{port}"
     words = (f"--dkv-run-dir={one_node.run_dir.path}", "--web-host=127.0.0.1", f"--web-port={port}")
     with started(tmp_path, *LOCUST, *words, f"--dkv-timeout={PATIENCE_S}"):
-        wait(lambda: ask("/"))
+        eventually(lambda: ask("/"))
         for size in (5, 3):
             ask("/swarm", user_count=size, spawn_rate=size)
             wait_until_shown(f"under a fleet of {size} instances, ")

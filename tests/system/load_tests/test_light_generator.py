@@ -13,8 +13,9 @@ from dkv_harness.results.load_record import LoadGenerator
 
 from dkv.runtime import linux
 from tests.free_ports import free_pair
-from tests.system.locust_command import LOCUST, run, started, wait
+from tests.system.locust_command import LOCUST, run, started
 from tests.system.testbed import PATIENCE_S
+from tests.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not linux.has_timers(), reason="The light generator needs Linux.")]
 
@@ -101,7 +102,7 @@ def test_a_listener_of_requests_hears_each_one(one_node, tmp_path):
 def test_ctrl_c_ends_a_test_without_a_failure(one_node, tmp_path):
     words = ("-f", str(USERS_FILE), "--headless", "--dkv-rate=1000", "--dkv-keys=200")
     with started(tmp_path, *LOCUST, *words, DKV_RUN_DIR=str(one_node.run_dir.path)) as process:
-        wait(lambda: re.search(r"kv:get +\d{3}", (tmp_path / "told").read_text()))
+        eventually(lambda: re.search(r"kv:get +\d{3}", (tmp_path / "told").read_text()))
         process.send_signal(signal.SIGINT)
         process.wait(PATIENCE_S)
     told = (tmp_path / "told").read_text()
@@ -115,7 +116,7 @@ def test_the_page_and_both_reports_give_the_answer_of_a_search(one_node, tmp_pat
     words = ("-f", str(USERS_FILE), "--autostart", f"--web-port={port}", "--dkv-keys=200", "--dkv-out=run")
     search = ("--dkv-find-limit", "--dkv-rate=100", "--dkv-step-time=0.3", "--dkv-require=p50<1us")
     with started(tmp_path, *LOCUST, *words, *search, DKV_RUN_DIR=str(one_node.run_dir.path)):
-        wait(lambda: "verdict: " in (tmp_path / "told").read_text())
+        eventually(lambda: "verdict: " in (tmp_path / "told").read_text())
         pages = [get(f"http://127.0.0.1:{port}/{path}").decode() for path in ("dkv/section", "stats/report")]
         assert json.loads(get(f"http://127.0.0.1:{port}/stats/requests"))["current_rps"] == 0
     assert all(f"The run is kept in {tmp_path / 'run'}." in page for page in pages)
@@ -131,10 +132,10 @@ def test_the_page_gives_the_result_of_the_whole_test_and_mentions_a_reset(one_no
     url = f"http://127.0.0.1:{port}"
 
     def wait_for_requests():
-        wait(lambda: json.loads(get(f"{url}/stats/requests"))["stats"][-1]["num_requests"] > 50)
+        eventually(lambda: json.loads(get(f"{url}/stats/requests"))["stats"][-1]["num_requests"] > 50)
 
     with started(tmp_path, *LOCUST, *words, "--dkv-out=run", DKV_RUN_DIR=str(one_node.run_dir.path)):
-        wait(lambda: "All users spawned" in (tmp_path / "told").read_text())
+        eventually(lambda: "All users spawned" in (tmp_path / "told").read_text())
         wait_for_requests()
         get(f"{url}/stats/reset", b"")
         wait_for_requests()

@@ -7,8 +7,9 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests.system.locust_command import AFTER, LOCUST, started, wait
+from tests.system.locust_command import AFTER, LOCUST, started
 from tests.system.testbed import PATIENCE_S
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 
@@ -173,7 +174,7 @@ def test_ctrl_c_with_forked_workers_gives_one_verdict_and_the_expected_exit_code
 ) -> None:
     (tmp_path / "locustfile.py").write_text(AFTER % "False" + LOCUSTFILE + IMPORT)
     with started(tmp_path, *LOCUST, *flags.split(), "--only-summary", *WORKERS, HOW=how) as process:
-        wait((tmp_path / "done").exists)
+        eventually((tmp_path / "done").exists)
         (worker,) = psutil.Process(process.pid).children()
         os.kill(-process.pid if receiver == "all" else worker.pid, signal.SIGINT)
         found = process.wait(2 * PATIENCE_S)

@@ -22,8 +22,9 @@ from dkv_harness.cluster.verbs import partitions
 from dkv_harness.results import recording
 
 from tests.free_ports import free_pair
-from tests.system.locust_command import AFTER, LOCUST, run, started, wait
+from tests.system.locust_command import AFTER, LOCUST, run, started
 from tests.system.testbed import PATIENCE_S, Testbed
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 
@@ -436,17 +437,17 @@ def test_a_web_ui_test_passes_despite_a_manual_kill_and_lists_the_kill_as_an_eve
     (tmp_path / "private").write_text("sesame")
     flags = f"--web-host 127.0.0.1 --web-port {port} --dkv-timeout 60"
     with started(tmp_path, *LOCUST, "-f", str(LOADTESTS), *flags.split(), DKV_RUN_DIR=str(one_node.run_dir.path)):
-        wait(lambda: ask("/"))
+        eventually(lambda: ask("/"))
         assert re.findall(r'"dkv_(\w+)": ', ask("/"))[:3] == ["events", "rate", "require"]
         refusal = ask("/swarm", user_count=1, spawn_rate=1, dkv_events="@private")
         assert ("only on the command line" in refusal, "sesame" in refusal + ask("/dkv/section")) == (True, False)
         ask("/swarm", user_count=1, spawn_rate=1)
-        wait(lambda: total("num_requests") > 50)
+        eventually(lambda: total("num_requests") > 50)
         one_node.cluster.kill("n1", signal.SIGKILL)
-        wait(lambda: total("num_failures"))
+        eventually(lambda: total("num_failures"))
         one_node.cluster.start("n1")
         succeeded = total("num_requests") - total("num_failures")
-        wait(lambda: total("num_requests") - total("num_failures") > succeeded + 100)
+        eventually(lambda: total("num_requests") - total("num_failures") > succeeded + 100)
         ask("/stop", now=1)
         section = ask("/dkv/section")
     assert all(words in section for words in ("PASSED", "kill n1, by hand", "start n1, by hand")), section[:2000]

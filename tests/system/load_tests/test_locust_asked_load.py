@@ -13,8 +13,9 @@ from dkv_harness.results.load_record import Ending
 
 from dkv.client import Client
 from tests.free_ports import free_pair
-from tests.system.locust_command import AFTER, LOCUST, run, started, wait
+from tests.system.locust_command import AFTER, LOCUST, run, started
 from tests.system.testbed import PATIENCE_S, Testbed
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 
@@ -116,8 +117,8 @@ def test_the_run_time_of_a_web_ui_test_begins_after_the_preload(testbed, tmp_pat
     (tmp_path / "locustfile.py").write_text(SLOW_PRELOAD)
     page = (*LOCUST, "--web-host", "127.0.0.1", "--web-port", str(port))
     with started(tmp_path, *page, DKV_RUN_DIR=str(testbed.run_dir.path)):
-        wait(post_start)
-        wait((tmp_path / "run" / "summary.md").exists)
+        eventually(post_start)
+        eventually((tmp_path / "run" / "summary.md").exists)
     observed = recording.read(tmp_path / "run").results[0].load.observed
     assert (observed.ending, observed.keys) == (Ending.RUN_TIME, 1_000)
     assert observed.elapsed_s >= 2
@@ -152,7 +153,7 @@ def test_a_removed_node_is_not_reported_as_faulty_and_is_never_picked_by_a_selec
     testbed.up(3)
     leader = testbed.healthy()
     removed = next(member.name for member in testbed.survey().members if member.name != leader.name)
-    wait(lambda: testbed.run_dir.was_ready(removed))
+    eventually(lambda: testbed.run_dir.was_ready(removed))
     testbed.kill([removed])
     with Client([leader.rest], PATIENCE_S) as client:
         client.remove(removed)

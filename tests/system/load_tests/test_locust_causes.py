@@ -9,8 +9,9 @@ from dkv_harness.results import recording
 
 from tests.browser import browser, program
 from tests.free_ports import free_pair
-from tests.system.locust_command import AFTER, LOCUST, run, started, wait
+from tests.system.locust_command import AFTER, LOCUST, run, started
 from tests.system.testbed import PATIENCE_S, Testbed
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 
@@ -61,7 +62,7 @@ def test_locusts_statistics_are_visible_without_scrolling_after_a_test(run_dir, 
 
     words = ("-f", str(USERS_FILE), "--web-host", "127.0.0.1", "--web-port", str(port), "--autostart", "-t", "3s")
     with started(tmp_path, *LOCUST, *words, *LOAD, DKV_RUN_DIR=run_dir):
-        wait(lambda: is_listening(port))
+        eventually(lambda: is_listening(port))
         parts = (".headline", ".cause", "#dkv-timeline", "[role=tablist]", "#dkv-events", "#dkv-profile")
         headline, cause, timeline, tabs, events, profile = asyncio.run(tops(*parts))
     assert headline < cause < timeline < tabs < events < profile

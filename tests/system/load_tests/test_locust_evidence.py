@@ -13,8 +13,9 @@ from dkv_harness.results import recording, wording
 from dkv_harness.results.load_record import Ending
 
 from tests.free_ports import free_pair
-from tests.system.locust_command import LOCUST, run, started, wait
+from tests.system.locust_command import LOCUST, run, started
 from tests.system.testbed import PATIENCE_S, Testbed
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 
@@ -86,7 +87,7 @@ class WebUi:
 
     def wait_for_successes(self, count):
         before = self.total("num_requests") - self.total("num_failures")
-        wait(lambda: self.total("num_requests") - self.total("num_failures") > before + count)
+        eventually(lambda: self.total("num_requests") - self.total("num_failures") > before + count)
 
 
 @contextmanager
@@ -97,13 +98,13 @@ def web_ui(testbed, locustfile, *words):
     command = (*LOCUST, "--web-host", "127.0.0.1", "--web-port", str(port), "--dkv-out", "run", *words)
     with started(folder, *command, DKV_RUN_DIR=str(testbed.run_dir.path)):
         page = WebUi(port)
-        wait(lambda: page.ask("/"))
+        eventually(lambda: page.ask("/"))
         yield page
     assert "Traceback" not in (folder / "told").read_text()
 
 
 def kept(folder):
-    wait((folder / "run" / "summary.md").exists)
+    eventually((folder / "run" / "summary.md").exists)
     return recording.read(folder / "run")
 
 
@@ -119,17 +120,17 @@ def test_the_web_ui_keeps_the_run_time_after_an_edit_and_the_results_after_a_ref
         page.submit(run_time=6, dkv_rate=20, dkv_level="weak")
         page.wait_for_successes(1)
         page.submit(dkv_rate="fast")
-        wait(lambda: "Not applied" in page.section())
+        eventually(lambda: "Not applied" in page.section())
         page.submit(dkv_rate=40)
         assert "Not applied" not in page.section()
         saved = kept(tmp_path)
-        wait(lambda: "At the test" in page.section())
+        eventually(lambda: "At the test" in page.section())
         last = page.section()
         statistics = page.ask("/stats/requests/csv")
         assert "kv:" in statistics
         for typo in ("leeder", "folower"):
             page.submit(dkv_events=f"kill {typo}")
-            wait(lambda typo=typo: re.search(f"did not start.*{typo}", page.section()))
+            eventually(lambda typo=typo: re.search(f"did not start.*{typo}", page.section()))
             assert page.section().endswith(last)
             assert page.ask("/stats/requests/csv") == statistics
             assert re.search(r'"requests_statistics": \[{[^}]*"name": "kv:', page.ask("/stats/report"))
@@ -148,7 +149,7 @@ def test_outages_caused_by_manual_kill_and_down_commands_are_attributed_to_those
         page.submit()
         page.wait_for_successes(40)
         testbed.cluster.kill("n1", signal.SIGKILL)
-        wait(lambda: page.total("num_failures") > 60)
+        eventually(lambda: page.total("num_failures") > 60)
         assert int(re.search(r"(\d+) failures so far", page.section())[1]) > 60
         testbed.cluster.start("n1")
         page.wait_for_successes(10)

@@ -26,6 +26,7 @@ from dkv.client import Client
 from tests.free_ports import free_pair
 from tests.system.locust_command import AFTER, LOCUST, clean, run
 from tests.system.testbed import PATIENCE_S, Testbed
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 
@@ -371,10 +372,7 @@ def test_a_manual_pause_is_listed_as_an_event_with_the_measured_stall(
         return round(sum(map(float, counts)))
 
     def wait_for(count: int) -> None:
-        until_s = time.monotonic() + PATIENCE_S
-        while served() < count:
-            assert time.monotonic() < until_s, "Locust makes no load"
-            time.sleep(0.1)
+        eventually(lambda: served() >= count)
 
     flags = "--headless --only-summary --dkv-rate 50 --dkv-timeout 60 --dkv-out out --dkv-require stall<1s"
     (tmp_path / "counted.py").write_text(COUNTED + AFTER % "env.dkv.latencies.successes() >= 350")

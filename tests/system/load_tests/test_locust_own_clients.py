@@ -10,8 +10,9 @@ import pytest
 
 from dkv.client import Client
 from tests.free_ports import free_pair
-from tests.system.locust_command import AFTER, LOCUST, run, started, wait
+from tests.system.locust_command import AFTER, LOCUST, run, started
 from tests.system.testbed import PATIENCE_S
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 
@@ -118,12 +119,12 @@ def test_client_environment_variables_are_not_set_for_a_host_typed_into_the_web_
     url = f"http://127.0.0.1:{port}"
     words = (f"--dkv-run-dir={testbed.run_dir.path}", "--web-host=127.0.0.1", f"--web-port={port}")
     with started(tmp_path, *LOCUST, *words):
-        wait(lambda: fetched("/"))
+        eventually(lambda: fetched("/"))
         assert fetched("/swarm", user_count=1, spawn_rate=1)
-        wait(lambda: "variables: DKV_NODES DKV_TLS_CA DKV_TOKEN_FILE end" in (tmp_path / "told").read_text())
+        eventually(lambda: "variables: DKV_NODES DKV_TLS_CA DKV_TOKEN_FILE end" in (tmp_path / "told").read_text())
         assert fetched("/stop", now=1) or fetched("/stop")  # Older versions of Locust take a GET.
         assert fetched("/swarm", user_count=1, spawn_rate=1, host=f"http://{typed}")
-        wait(lambda: "variables: end" in (tmp_path / "told").read_text())
+        eventually(lambda: "variables: end" in (tmp_path / "told").read_text())
 
 
 def test_a_user_class_without_requests_causes_a_warning_unless_it_is_a_listener(one_node, tmp_path):

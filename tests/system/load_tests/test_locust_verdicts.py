@@ -16,8 +16,9 @@ from dkv_harness.results import recording
 
 from dkv.client import Client
 from tests.free_ports import free_pair
-from tests.system.locust_command import LOCUST, SHOP, run, started, wait
+from tests.system.locust_command import LOCUST, SHOP, run, started
 from tests.system.testbed import PATIENCE_S, Testbed
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 
@@ -50,7 +51,7 @@ def test_a_load_test_of_the_example_shop_reports_its_events_and_keeps_an_earlier
     )
     command = locust(testbed, "pause leader; resume all; heal", f"{flags} --exit-code-on-error 7", SHOP / "shop.py")
     with started(tmp_path, sys.executable, str(SHOP / "app.py"), str(port), DKV_NODES=testbed.addresses[0]):
-        wait(listens)
+        eventually(listens)
         code, out = run(tmp_path, *command)
     assert (code, "requirement MISSED: 1.stall<1s (was " in out, "understate it" in out) == (7, True, True), out
     assert all(f"\n{start}" in out for start in ("look ", "buy ", "no failures")), out
@@ -70,11 +71,11 @@ def test_a_node_crash_fails_the_load_test_even_if_locust_was_suspended_at_the_ti
 
     command = locust(testbed, "at 1s pause n1; at 2s resume n1; at 600s heal", "--dkv-rate 5 --dkv-out out")
     with started(tmp_path, *command) as process:
-        wait(lambda: has_done("pause"))
+        eventually(lambda: has_done("pause"))
         process.send_signal(signal.SIGSTOP)
-        wait(lambda: has_done("resume"))
+        eventually(lambda: has_done("resume"))
         os.kill(testbed.cluster.survey().members[0].pid, signal.SIGKILL)
-        wait(lambda: testbed.cluster.survey().members[0].pid is None)
+        eventually(lambda: testbed.cluster.survey().members[0].pid is None)
         testbed.cluster.start("n1")
         process.send_signal(signal.SIGCONT)
         process.terminate()
@@ -111,10 +112,10 @@ def test_a_rate_that_cannot_be_sustained_ends_the_test_before_any_event(testbed:
 @pytest.mark.real_starts
 def test_a_load_test_fails_and_kills_its_only_worker_if_that_worker_hangs(testbed: Testbed, tmp_path: Path) -> None:
     with started(tmp_path, *locust(testbed, "at 1s heal; at 600s heal", "--dkv-rate 5 --processes 1")) as process:
-        wait(lambda: acts.read(testbed.run_dir, 0))
+        eventually(lambda: acts.read(testbed.run_dir, 0))
         (worker,) = (child for child in psutil.Process(process.pid).children() if "--processes" in child.cmdline())
         worker.suspend()
         assert process.wait(2 * PATIENCE_S) == 1
         with suppress(psutil.NoSuchProcess):
-            wait(lambda: worker.status() == psutil.STATUS_ZOMBIE)
+            eventually(lambda: worker.status() == psutil.STATUS_ZOMBIE)
     assert "the last worker was lost" in (tmp_path / "told").read_text()

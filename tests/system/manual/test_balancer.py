@@ -19,7 +19,8 @@ from dkv.client import Client, TooLarge
 from tests.pki import Foreign, Pki
 from tests.system import nginx
 from tests.system.haproxy import EXAMPLE, PROGRAM, haproxy
-from tests.system.processes import PATIENCE_S, cluster, eventually, leading
+from tests.system.processes import PATIENCE_S, cluster, leading
+from tests.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(PROGRAM is None, reason="needs HAProxy (Debian: haproxy)")]
 

@@ -8,9 +8,10 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 
 from tests.free_ports import free_pair
-from tests.system.locust_command import SHOP, wait
+from tests.system.locust_command import SHOP
 from tests.system.testbed import PATIENCE_S
 from tests.system.tutorial_reader import Reader, Step, assert_shown
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.real_starts
 
@@ -45,20 +46,20 @@ def test_the_load_test_tutorial_works_as_printed(tmp_path):
         reader.follow(up)
 
         with reader.started(page.command) as told:
-            wait(lambda: fetched(url))
+            eventually(lambda: fetched(url))
             assert json.loads(fetched(f"{url}/swarm", b"user_count=2&spawn_rate=2"))["success"]
             assert statistics()["state"] in ("spawning", "running"), "the page would go back to its form"
             # A command gets no row in a test's first second, which has no quiet time to compare with.
-            wait(lambda: statistics()["stats"][-1]["num_requests"] > 2 * RATE_PER_S)
+            eventually(lambda: statistics()["stats"][-1]["num_requests"] > 2 * RATE_PER_S)
             reader.follow(kill)
             reader.follow(start)
-            wait(lambda: re.search("kill leader, by hand.*start all, by hand", fetched(f"{url}/dkv/section")))
+            eventually(lambda: re.search("kill leader, by hand.*start all, by hand", fetched(f"{url}/dkv/section")))
         assert_shown(page, told.read_text())
 
         reader.follow(events)
 
         with reader.started(search.command) as told:  # A whole search takes long, and its end depends on speed.
-            wait(lambda: re.search(r"%  (held|missed)", told.read_text()))
+            eventually(lambda: re.search(r"%  (held|missed)", told.read_text()))
         assert_shown(Step(search.command, search.shown.splitlines()[0]), told.read_text())
         assert re.search(r"^limit: .*held.*^plots: ", told.read_text(), re.MULTILINE | re.DOTALL), told.read_text()
 

@@ -20,7 +20,8 @@ import psutil
 import pytest
 
 from dkv.client import Client
-from tests.system.processes import PATIENCE_S, Process, eventually
+from tests.system.processes import PATIENCE_S, Process
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

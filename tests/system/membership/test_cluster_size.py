@@ -6,8 +6,9 @@ import signal
 import pytest
 from dkv_harness.cluster.startup import NODE_COMMAND
 
-from tests.system.processes import cluster, eventually
+from tests.system.processes import cluster
 from tests.system.releases import PREVIOUS, released
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

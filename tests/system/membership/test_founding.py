@@ -12,7 +12,8 @@ import pytest
 
 from dkv.net.options import Options
 from tests.free_ports import free_pair
-from tests.system.processes import Process, Start, eventually
+from tests.system.processes import Process, Start
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

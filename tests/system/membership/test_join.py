@@ -12,7 +12,8 @@ import pytest
 
 import dkv
 from tests.free_ports import free_pair
-from tests.system.processes import PATIENCE_S, Process, Start, cluster, eventually
+from tests.system.processes import PATIENCE_S, Process, Start, cluster
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

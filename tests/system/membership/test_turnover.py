@@ -3,7 +3,7 @@
 import pytest
 
 from tests.benchmarks import callers, size
-from tests.system.processes import eventually
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

@@ -14,7 +14,8 @@ from typing import Any
 
 import pytest
 
-from tests.system.processes import PATIENCE_S, Process, Start, cluster, eventually, leading
+from tests.system.processes import PATIENCE_S, Process, Start, cluster, leading
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

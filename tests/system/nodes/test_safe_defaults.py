@@ -9,7 +9,8 @@ import pytest
 from dkv.client import Client, TlsRequired
 from dkv.errors import NodeExit
 from tests.pki import Pki
-from tests.system.processes import PATIENCE_S, cluster, eventually, leading, with_root_token
+from tests.system.processes import PATIENCE_S, cluster, leading, with_root_token
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

@@ -12,7 +12,8 @@ from click.testing import CliRunner
 from dkv.cli.main import program
 from dkv.client import AsyncClient, Client, Forbidden, Retry, TlsRequired, Unauthorized
 from tests.pki import Pki
-from tests.system.processes import PATIENCE_S, cluster, eventually
+from tests.system.processes import PATIENCE_S, cluster
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 PATIENT = {"timeout": PATIENCE_S, "retry": Retry(max_attempts=200)}

@@ -13,7 +13,8 @@ import pytest
 from dkv.client import Client
 from dkv.runtime.reload_signals import SIGNALS
 from tests.dkv.node.fake_systemd import Systemd
-from tests.system.processes import PATIENCE_S, Start, cluster, eventually
+from tests.system.processes import PATIENCE_S, Start, cluster
+from tests.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_starts]
 

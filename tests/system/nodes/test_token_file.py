@@ -9,8 +9,9 @@ import pytest
 
 from dkv.node.root_tokens import LIMITED_FILE
 from dkv.protocol.auth import hash_of, new_root_token
-from tests.system.processes import PATIENCE_S, cluster, eventually, leading, with_root_token
+from tests.system.processes import PATIENCE_S, cluster, leading, with_root_token
 from tests.system.releases import PREVIOUS, released
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

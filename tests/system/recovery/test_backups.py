@@ -17,7 +17,8 @@ from tests.pki import Pki
 from tests.system.commands import answer, dkv
 from tests.system.kept_backup import NEWEST, NEWEST_SHARDED
 from tests.system.kept_data import KEPT, fill, found, take
-from tests.system.processes import PATIENCE_S, cluster, eventually, leading
+from tests.system.processes import PATIENCE_S, cluster, leading
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

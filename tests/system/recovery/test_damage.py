@@ -15,7 +15,8 @@ from tests.pki import Pki
 from tests.sim.images import contents_of
 from tests.system.commands import dkv
 from tests.system.kept_data import settle
-from tests.system.processes import PATIENCE_S, Process, Start, cluster, eventually, leading
+from tests.system.processes import PATIENCE_S, Process, Start, cluster, leading
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

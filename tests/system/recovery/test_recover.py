@@ -13,7 +13,8 @@ from dkv.client import Client
 from tests.pki import Pki
 from tests.system.commands import answer, dkv
 from tests.system.kept_data import KEPT, found, take, unpack
-from tests.system.processes import PATIENCE_S, Process, eventually
+from tests.system.processes import PATIENCE_S, Process
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

@@ -14,7 +14,8 @@ from dkv.cli.main import program
 from dkv.client import Client
 from tests.system.commands import answer
 from tests.system.kept_data import settle, take
-from tests.system.processes import PATIENCE_S, eventually
+from tests.system.processes import PATIENCE_S
+from tests.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(shutil.which("tar") is None, reason="needs tar")]
 

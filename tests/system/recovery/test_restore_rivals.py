@@ -10,7 +10,8 @@ from dkv.cluster.restores import RESUME_S
 from dkv.node.yielding import POLL_INTERVAL_S
 from tests.system.commands import dkv
 from tests.system.kept_data import settle, take
-from tests.system.processes import PATIENCE_S, cluster, eventually, with_root_token
+from tests.system.processes import PATIENCE_S, cluster, with_root_token
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

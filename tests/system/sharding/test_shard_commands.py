@@ -9,8 +9,8 @@ from click.testing import CliRunner
 from dkv.cli.main import program
 from dkv.client import Client, Event, Retry
 from dkv.slots import slot_of
-from tests.system.processes import eventually
 from tests.system.testbed import PATIENCE_S, Testbed
+from tests.waiting import eventually
 
 
 @pytest.mark.parametrize(

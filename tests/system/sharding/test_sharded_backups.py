@@ -18,7 +18,8 @@ from dkv.protocol import backup_format
 from dkv.slots import SLOTS, slot_of
 from tests.system.commands import answer, dkv
 from tests.system.kept_data import fill, found, settle, take
-from tests.system.processes import PATIENCE_S, Process, eventually
+from tests.system.processes import PATIENCE_S, Process
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

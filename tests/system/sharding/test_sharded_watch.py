@@ -14,8 +14,9 @@ from dkv.errors import BadRequest, Compacted
 from dkv.kv.history import HISTORY_BYTES_MAX
 from dkv.slots import slot_of
 from dkv.store.cursors import Cursor, Position, encode_cursor, fingerprint
-from tests.system.processes import PATIENCE_S, Process, Start, cluster, eventually, leading
+from tests.system.processes import PATIENCE_S, Process, Start, cluster, leading
 from tests.system.watching import gathering, rest
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

@@ -18,7 +18,8 @@ from dkv.client import AsyncClient, Client, Get, Retry, Set
 from dkv.errors import DkvError, TooLarge, Unauthorized
 from dkv.kv.commands import VALUE_BYTES_MAX, VALUE_BYTES_MOST
 from dkv.slots import slot_of
-from tests.system.processes import PATIENCE_S, cluster, eventually, leading
+from tests.system.processes import PATIENCE_S, cluster, leading
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

@@ -7,7 +7,7 @@ import pytest
 from dkv.client import Client
 from dkv.kv.features import LATEST, USUAL
 from tests.system.kept_data import KEPT, NEWEST, NEWEST_SHARDED, found, history, node, post, unpack
-from tests.system.processes import eventually
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 ARCHIVES = sorted(KEPT.glob("*.tar.xz"))

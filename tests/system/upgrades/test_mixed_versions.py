@@ -9,8 +9,9 @@ import pytest
 
 from dkv.client import Client
 from dkv.cluster.upgrade import OLDEST_PEER
-from tests.system.processes import PATIENCE_S, cluster, eventually
+from tests.system.processes import PATIENCE_S, cluster
 from tests.system.releases import PREVIOUS, released, starting_from, unpacked
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

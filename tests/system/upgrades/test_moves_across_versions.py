@@ -3,8 +3,9 @@
 import pytest
 
 from tests.system.moves import move, wait_recorded
-from tests.system.processes import cluster, eventually
+from tests.system.processes import cluster
 from tests.system.releases import PREVIOUS, released
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

@@ -3,8 +3,9 @@
 import pytest
 
 from dkv.client import Client
-from tests.system.processes import PATIENCE_S, cluster, eventually, leading
+from tests.system.processes import PATIENCE_S, cluster, leading
 from tests.system.releases import PREVIOUS, released
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

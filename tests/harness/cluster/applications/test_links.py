@@ -16,6 +16,7 @@ from dkv_harness.cluster.configuration.rundir import RunDir
 
 from tests.pki import Pki
 from tests.system.processes import PATIENCE_S
+from tests.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(PATIENCE_S)]
 
@@ -106,11 +107,6 @@ async def bench(tmp_path):
 async def assert_silent(reader):
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(reader.read(1), QUIET_S)
-
-
-async def until(condition):
-    while not condition():  # noqa: ASYNC110 - the test has a timeout
-        await asyncio.sleep(0.005)
 
 
 async def test_data_sent_during_a_link_cut_is_delivered_after_the_cut_ends(bench):

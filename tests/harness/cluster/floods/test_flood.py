@@ -6,7 +6,7 @@ import random
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import msgspec
@@ -30,15 +30,9 @@ from dkv_harness.results.event_costs import costs
 from dkv_harness.systems.supervised.dkv import DkvSystem
 
 from tests.dkv.client.conftest import Answer, ScriptedNode
+from tests.waiting import eventually
 
 BUSY = {"error": "", "code": "BUSY", "outcome": "not_applied"}
-
-
-def wait(condition: Callable[[], object]) -> None:
-    until_s = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < until_s, "it did not come to that"
-        time.sleep(0.05)
 
 
 def processes(path: Path) -> list[psutil.Process]:
@@ -99,10 +93,10 @@ input()
 """
     nodes[0].script = [Answer()]
     with subprocess.Popen([sys.executable, "-c", script, tmp_path], stdin=subprocess.PIPE) as starter:
-        wait(lambda: len(nodes[0].seen) > 1)
+        eventually(lambda: len(nodes[0].seen) > 1)
         assert [each.nice() for each in processes(tmp_path)] == [19]
         starter.kill()
-    wait(lambda: not processes(tmp_path))
+    eventually(lambda: not processes(tmp_path))
     assert not list(tmp_path.glob("flood-*"))
 
 
@@ -116,7 +110,7 @@ def test_a_flood_is_listed_among_the_active_faults(nodes: list[ScriptedNode], tm
     operator = Operator(run_dir)
     operator.flood("scans", 2, nodes[0].address)
     try:
-        wait(lambda: faults_in(run_dir, [], {}).sentences() == ["flood of 2 scans"])
+        eventually(lambda: faults_in(run_dir, [], {}).sentences() == ["flood of 2 scans"])
     finally:
         operator.end_floods()
     assert faults_in(run_dir, [], {}).sentences() == []
@@ -136,11 +130,11 @@ def flood_in_each_way(cluster: Cluster) -> None:
     floods, path = cluster.operator.floods, cluster.run_dir.path
     for kind in KINDS:
         cluster.flood(kind, "1")
-    wait(lambda: all(flood.tally().succeeded for flood in floods))
+    eventually(lambda: all(flood.tally().succeeded for flood in floods))
     assert Flooding(cluster, "").check().validity is Validity.VALID
     max(processes(path), key=psutil.Process.create_time).kill()
     Operator(cluster.run_dir).heal()  # As by hand, from another process.
-    wait(lambda: not processes(path) and floods[-1].trouble())
+    eventually(lambda: not processes(path) and floods[-1].trouble())
     assert [flood.trouble() for flood in floods] == ["", "", "", "", "the flood's process ended by signal 9"]
     assert Flooding(cluster, "").check().validity is Validity.UNKNOWN
     assert [act.verb for act in acts.read(cluster.run_dir, 0)] == [*["flood"] * 5, "heal"]

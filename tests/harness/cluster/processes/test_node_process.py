@@ -11,7 +11,8 @@ import pytest
 from dkv_harness.cluster.processes import node_process
 from dkv_harness.cluster.processes.node_process import Child
 
-from tests.harness.systems.real_nodes import PATIENCE_S, is_gone, until
+from tests.harness.systems.real_nodes import PATIENCE_S, is_gone
+from tests.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

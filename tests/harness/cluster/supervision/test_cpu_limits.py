@@ -1,15 +1,15 @@
 """The CPU limiter's budget, and how its holds combine with a pause."""
 
-import asyncio
 import os
 import signal
 import sys
-import time
 
 import pytest
 from dkv_harness.cluster.processes.node_process import Child, Hold
 from dkv_harness.cluster.supervision.cpu_limits import SAVED_S, TICK_S, Budget
 from dkv_harness.runtime import linux
+
+from tests.waiting import until
 
 
 @pytest.mark.parametrize("share", [0.05, 0.15, 0.9])
@@ -27,13 +27,6 @@ def test_an_idle_process_accumulates_cpu_budget_for_only_a_short_burst():
     assert budget.left_s == 0.2 * SAVED_S
 
 
-async def wait_until(condition):
-    deadline_s = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < deadline_s
-        await asyncio.sleep(0.01)
-
-
 @pytest.mark.asyncio
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells of a second SIGSTOP")
 async def test_a_throttled_process_resumes_only_when_all_cpu_limits_have_released_it(tmp_path):
@@ -42,7 +35,7 @@ async def test_a_throttled_process_resumes_only_when_all_cpu_limits_have_release
     try:
         for reason in Hold:
             child.hold(reason)
-        await wait_until(lambda: linux.stop_state(child.pid).is_stopped)
+        await until(lambda: linux.stop_state(child.pid).is_stopped)
         child.release(Hold.SLOW_CPU)
         assert (linux.stop_state(child.pid).is_stopped, child.is_paused) == (True, False)
         os.kill(child.pid, signal.SIGSTOP)
@@ -51,7 +44,7 @@ async def test_a_throttled_process_resumes_only_when_all_cpu_limits_have_release
         assert not linux.stop_state(child.pid).is_stopped
     finally:
         child.signal(signal.SIGKILL)
-        await wait_until(lambda: child.reap() or not child.running)
+        await until(lambda: child.reap() or not child.running)
 
 
 @pytest.mark.parametrize(("left_s", "steady_s"), [(0.01, 0.01), (0, 0), (-0.01, 0.05)])

@@ -23,6 +23,7 @@ from dkv_harness.systems import Adapter, Node
 
 from tests.harness.command import PORT_OFFSET
 from tests.system.idle_adapter import Idle
+from tests.waiting import until
 
 PATIENCE_S = 60.0
 needs_the_library = pytest.mark.skipif(faketime.obstacle() is not None, reason=str(faketime.obstacle()))
@@ -88,9 +89,7 @@ async def under_fault(
 
     async def until_more(_: object = None) -> None:
         enough = len(lines()) + 20
-        async with asyncio.timeout(PATIENCE_S):
-            while adapter is Telling and len(lines()) < enough:  # noqa: ASYNC110
-                await asyncio.sleep(0.01)
+        await until(lambda: not (adapter is Telling and len(lines()) < enough))
 
     await target.system.start()
     try:
