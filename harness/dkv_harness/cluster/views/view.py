@@ -7,7 +7,7 @@ import json
 import os
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, BinaryIO
 
@@ -89,14 +89,12 @@ class View:
         if self.as_json:
             self.line(_state(survey, broken))
             return
-        if sys.stdout.isatty() or os.environ.get("FORCE_COLOR"):
-            console = Console(highlight=False)
-            for line, style in _status_lines(survey, broken, console.width):
-                console.print(Text(line, style=style))
-        else:
-            for line, _ in _status_lines(survey, broken, ENDLESS):
-                print(line)
-            sys.stdout.flush()
+        is_terminal = sys.stdout.isatty() or os.environ.get("FORCE_COLOR")
+        console = Console(highlight=False) if is_terminal else None
+        faults = [(sentence, "bold magenta") for sentence in broken.sentences()] if broken else []
+        _print_lines(console, [(headline(survey), _HEALTH_STYLE[health(survey)]), *faults])
+        _print_lines(console, _node_table(survey, console.width if console else ENDLESS), is_table=True)
+        _print_lines(console, _details(survey))
 
     def failed(self, error: HarnessError) -> None:
         """Print an error: on stderr, or with ``-o json`` as a document on stdout."""
@@ -130,12 +128,17 @@ class View:
             yield spinner.update
 
 
-def _status_lines(survey: Survey, broken: Broken | None, width: int) -> Iterator[tuple[str, str]]:
-    """Yield the lines of the cluster's status, each with its style."""
-    yield headline(survey), _HEALTH_STYLE[health(survey)]
-    for sentence in broken.sentences() if broken else ():
-        yield sentence, "bold magenta"
-    yield from _node_table(survey, width)
+def _print_lines(console: Console | None, styled: Iterable[tuple[str, str]], *, is_table: bool = False) -> None:
+    """Print pairs of a line and its style. Without a console, they are plain text. A table's lines are not wrapped."""
+    for line, style in styled:
+        if console is None:
+            print(line, flush=True)
+        else:
+            console.print(Text(line, style=style), soft_wrap=is_table)
+
+
+def _details(survey: Survey) -> Iterator[tuple[str, str]]:
+    """Yield the lines below the table of nodes, each with its style."""
     for line, style in _groups(survey):
         yield clean(line), style
     if running := versions(survey):
