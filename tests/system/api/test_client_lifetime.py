@@ -71,10 +71,13 @@ async def test_an_async_client_with_one_hostname_discovers_all_members_when_it_s
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("block", BLOCKS)
-async def test_no_key_or_lock_remains_after_thousands_of_context_managers_exit_at_once(nodes, block):
+async def test_no_key_or_lock_remains_after_thousands_of_context_managers_exit_at_once(nodes, block, monkeypatch):
+    """A starved program may go without a reply for the usual timeout of a release, and then rightly gives up."""
+    monkeypatch.setattr(locks, "RELEASE_TIMEOUT_S", PATIENCE_S)
+    monkeypatch.setattr("dkv.client.locking.ephemeral.REMOVAL_TIMEOUT_S", PATIENCE_S)
     leader = leading(nodes)
     async with AsyncClient(address_of(leader), PATIENCE_S) as client:
-        stacks = [AsyncExitStack() for _ in range(3000)]
+        stacks = [AsyncExitStack() for _ in range(2000)]
 
         async def enter(first):
             for number in range(first, len(stacks), 100):

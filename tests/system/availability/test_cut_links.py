@@ -7,6 +7,7 @@ import signal
 import socket
 import subprocess
 import sys
+from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
 import pytest
@@ -40,6 +41,9 @@ def test_a_sharded_cluster_with_tokens_keeps_serving_despite_a_cut_link_and_repo
                 for number in range(12):
                     request = Request(f"http://{address}/v1/kv/shop/{number}?raw", b"tea", headers, method="PUT")
                     urlopen(request, timeout=PATIENCE_S).close()
+        except HTTPError as error:
+            with error:  # It is an open response, which warns if it is collected.
+                return str(error)
         except OSError as error:
             return str(error)
         return None

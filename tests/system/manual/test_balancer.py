@@ -34,6 +34,9 @@ def serving(url):
         for _ in range(6):
             with urlopen(f"{url}/v1/kv/k", timeout=PATIENCE_S) as reply:
                 names.add(reply.headers["X-DKV-Node"])
+    except HTTPError as error:
+        with error:  # It is an open response, which warns if it is collected.
+            return str(error)
     except OSError as error:
         return str(error)
     return names
