@@ -19,7 +19,7 @@ from dkv_harness.runtime.linux import processors
 from hypothesis import HealthCheck, settings
 
 import dkv
-from tests import fork_server, loopback, tiers
+from tests import fork_server, loopback, tiers, time_shares
 from tests.connection_errors import connection_errors, node_logs  # noqa: F401 - fixtures of every test
 
 ONE_WORKER = "slow"
@@ -136,6 +136,14 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_protocol(item: pytest.Item) -> None:
     fork_server.use(not item.get_closest_marker("real_starts"))
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
+    if config.getoption("numprocesses", None):
+        reports = [each for found in terminalreporter.stats.values() for each in found]
+        durations_s = [(each.nodeid, each.duration) for each in reports if isinstance(each, pytest.TestReport)]
+        terminalreporter.section("time by folder, summed over the workers")
+        terminalreporter.line("\n".join(time_shares.lines(durations_s)))
 
 
 def pytest_unconfigure() -> None:
