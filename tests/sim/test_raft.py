@@ -18,7 +18,8 @@ SEEDS = 100 if dkv.FORM == "compiled" else 20
 """A seed is the same world in both forms (``.ci/compiled`` compares them), so the faster form runs the long series."""
 CHUNK = 10
 WORKERS = 2
-SOME_SEED = 7
+SHORT_SEEDS = (1, 0)
+"""Two worlds that take little time."""
 FEW_SEEDS = 10
 """The rules about the commit are missed in the first world already; ten leave room for changes of the worlds."""
 
@@ -60,12 +61,13 @@ def story_of(seed: int) -> str:
 
 @pytest.mark.slow
 def test_a_seed_gives_the_same_simulation_in_every_run_and_process() -> None:
-    fingerprint = story_of(SOME_SEED)
-    assert story_of(SOME_SEED) == fingerprint
-    assert story_of(SOME_SEED + 1) != fingerprint
+    seed, other_seed = SHORT_SEEDS
+    fingerprint = story_of(seed)
+    assert story_of(other_seed) != fingerprint
+    assert story_of(seed) == fingerprint
     for hash_seed in ("1", "2"):
         elsewhere = subprocess.run(
-            [sys.executable, "-m", "tests.sim", "--seed", str(SOME_SEED)],
+            [sys.executable, "-m", "tests.sim", "--seed", str(seed)],
             cwd=Path(__file__).parents[2],
             env={**os.environ, "PYTHONHASHSEED": hash_seed},
             capture_output=True,

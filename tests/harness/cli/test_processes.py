@@ -40,7 +40,6 @@ def test_the_up_command_resumes_a_stopped_cluster_from_its_data(harness: Harness
     assert not harness.directory.exists()
 
 
-@pytest.mark.real_starts
 def test_kill_start_pause_resume_and_restart_change_the_node_processes(harness: Harness) -> None:
     leader = harness.up("3").last["leader"]
     killed = harness.run("-o", "json", "kill", "leader").last
@@ -58,7 +57,6 @@ def test_kill_start_pause_resume_and_restart_change_the_node_processes(harness: 
     assert harness.run("kill", "n1", "--signal", "LOUD").code == VerbExit.USAGE
 
 
-@pytest.mark.real_starts
 def test_a_paused_node_can_be_stopped(harness: Harness) -> None:
     harness.up("2")
     harness.run("pause", "n2")
@@ -95,7 +93,6 @@ def test_up_shows_the_last_output_of_a_node_that_dies_at_start(harness: Harness)
     assert "holds a cluster of 3" in harness.up("2").last["error"], "n1 has run, so the options are kept"
 
 
-@pytest.mark.real_starts
 @pytest.mark.parametrize("options", [("--tokens",), ("--system", "maelstrom")], ids=" ".join)
 def test_up_forgets_the_options_of_a_new_cluster_in_which_no_node_has_run(harness: Harness, options: tuple) -> None:
     failed = harness.up("2", "--node-command", "false", *options)
@@ -105,7 +102,6 @@ def test_up_forgets_the_options_of_a_new_cluster_in_which_no_node_has_run(harnes
     assert not (harness.directory / "cluster.secrets" / "root.token").exists()
 
 
-@pytest.mark.real_starts
 def test_up_fails_with_the_nodes_error_when_its_disk_is_full(harness: Harness) -> None:
     harness.environ["FAKE_FULL_DISK"] = "1"
     done = harness.up("2")
@@ -114,7 +110,6 @@ def test_up_fails_with_the_nodes_error_when_its_disk_is_full(harness: Harness) -
     assert until_gone(harness) == []
 
 
-@pytest.mark.real_starts
 def test_up_names_the_path_if_a_nodes_files_cannot_be_written(harness: Harness) -> None:
     (harness.directory / "nodes").mkdir(parents=True)
     (harness.directory / "nodes" / "n1").touch()
@@ -145,7 +140,6 @@ def test_a_second_cluster_does_not_take_the_ports_of_one_whose_nodes_are_stopped
     assert not {node["url"] for node in first["nodes"]} & {node["url"] for node in second["nodes"]}
 
 
-@pytest.mark.real_starts
 def test_up_fails_if_another_process_listens_on_a_nodes_port(harness: Harness) -> None:
     url: str = harness.up("1").last["nodes"][0]["url"]
     harness.run("down")
@@ -218,7 +212,6 @@ def test_killing_the_supervisor_leaves_no_orphan_process(harness: Harness) -> No
     assert harness.run("status").code == 1
 
 
-@pytest.mark.real_starts
 def test_the_up_command_in_the_foreground_prints_the_actions_of_other_commands(harness: Harness) -> None:
     up = foreground(harness)
     until_serving(harness, up)

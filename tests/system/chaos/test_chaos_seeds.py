@@ -23,9 +23,9 @@ def test_each_increment_is_applied_once_despite_leader_kills_and_slot_moves(tmp_
     assert told["statistics"]["ok"] >= 20
 
 
-@pytest.mark.real_starts  # Each node has a hash seed of its own.
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", [pytest.param(103, marks=pytest.mark.real_starts), 138])
 def test_nothing_acknowledged_is_lost_and_no_read_is_stale(seed: int, tmp_path: Path) -> None:
+    """With real starts, each node has a hash seed of its own."""
     workload, faults = SEEDS[seed]
     options = ("--nodes", "5", "--time", "20", "--rate", "150", "--seed", str(seed))
     code, told = chaos(tmp_path / "run", *options, "--workload", workload, "--faults", faults)

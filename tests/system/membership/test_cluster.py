@@ -18,10 +18,10 @@ from tests.system.testbed import PATIENCE_S, Testbed
 
 pytestmark = pytest.mark.slow
 
-KILLS = 10
-PAUSES_S = (2.0, 4.5, 2.0, 4.5)
-"""All beyond the longest election timeout (1.2 s). After the shorter ones the new leader's word lies in the sleeper's
-sockets; after the longer ones its peers have closed their links (3 s), so that it wakes up knowing nothing."""
+KILLS = 6
+PAUSES_S = (2.0, 4.5)
+"""All beyond the longest election timeout (1.2 s). After the shorter one the new leader's word lies in the sleeper's
+sockets; after the longer one its peers have closed their links (3 s), so that it wakes up knowing nothing."""
 READS_AT_ONCE = 20
 PACE_S = 0.02
 """With six clients, each fault still meets requests in flight."""

@@ -43,7 +43,6 @@ def test_the_only_node_of_a_cluster_refuses_to_leave(start: Start) -> None:
     node.put("a", "1")
 
 
-@pytest.mark.real_starts
 def test_a_refused_start_prints_one_line_and_exits_with_code_2(start: Start, tmp_path: Path) -> None:
     start("n1")
     (tmp_path / "file").write_text("")

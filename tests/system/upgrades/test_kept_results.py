@@ -1,6 +1,7 @@
 """A job works in the result folders of released versions as it did before: see ``kept_results``."""
 
 import json
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -24,9 +25,19 @@ def folders(request, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-def run(program, *words):
+@pytest.fixture(scope="module", params=["locust", "measure"])
+def new_load_test(request, tmp_path_factory):
+    """The folder that this version writes for the same command."""
+    parent = tmp_path_factory.mktemp("new")
+    done = run(*command(request.param, USERS_FILE), cwd=parent)
+    assert done.returncode == 0, done.stdout
+    return parent / request.param
+
+
+def run(program, *words, cwd=None):
     words = [sys.executable, "-m", program.replace("-", "_"), *words]
-    return subprocess.run(words, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=TIMEOUT_S)
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+    return subprocess.run(words, cwd=cwd, text=True, timeout=TIMEOUT_S, **pipes)
 
 
 def files_in(folder):
@@ -47,7 +58,7 @@ def test_a_chaos_run_of_an_earlier_release_can_be_checked_and_reported_again(nam
     assert report.exists()
 
 
-@pytest.mark.parametrize("name", ["chaos", "episodes"])
+@pytest.mark.parametrize(("folders", "name"), [(EARLIER[0], "chaos"), (EARLIER[-1], "episodes")], indirect=["folders"])
 def test_the_same_chaos_command_runs_again_in_the_folder_of_an_earlier_release(name):
     done = run(*command(name, USERS_FILE))
     assert done.returncode in HAS_NO_VIOLATION, done.stdout
@@ -76,10 +87,9 @@ def test_repeating_a_load_test_does_not_change_the_folder_of_an_earlier_release(
     assert files_in(name) == before
 
 
-@pytest.mark.parametrize("name", ["locust", "measure"])
-def test_a_load_test_of_an_earlier_release_can_be_compared_with_a_new_one(name):
-    done = run(*command(name, USERS_FILE, "new"))
-    assert done.returncode == 0, done.stdout
+def test_a_load_test_of_an_earlier_release_can_be_compared_with_a_new_one(new_load_test):
+    name = new_load_test.name
+    shutil.copytree(new_load_test, "new")
     told = run("dkv-harness", "compare", name, "new").stdout
     (stall,) = (line for line in told.splitlines() if "ms stall" in line)
     assert stall.endswith(("no difference seen", "slower", "faster", "slower, but disturbed")), told

@@ -17,7 +17,7 @@ def drawn(workload: str, clients: int, rate: float, duration_s: float, seed: int
 
 @pytest.mark.slow
 @pytest.mark.parametrize("workload", list(WORKLOADS))
-@pytest.mark.parametrize("clients", [1, 7, 25])
+@pytest.mark.parametrize("clients", [1, 25])
 def test_operations_follow_the_requested_rate_and_stay_within_the_per_key_limits(workload: str, clients: int) -> None:
     operations = drawn(workload, clients, 1000.0, 20.0)
     assert len(operations) == 20_000

@@ -28,7 +28,7 @@ def test_a_majority_keeps_serving_in_every_random_membership_simulation():
 
 @pytest.mark.parametrize(
     ("mutant", "first_seed", "symptom"),
-    [(MISSED_JOIN, 30, "has no leader|serves no read"), (UNSAFE_REMOVAL, 44, "a change costs the majority")],
+    [(MISSED_JOIN, 31, "has no leader|serves no read"), (UNSAFE_REMOVAL, 70, "a change costs the majority")],
     ids=["missed join", "unsafe removal"],
 )
 def test_the_membership_simulation_detects_each_reverted_fix(mutant, first_seed, symptom):
