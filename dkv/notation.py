@@ -2,6 +2,7 @@
 
 import math
 import re
+from collections.abc import Sequence
 from datetime import MAXYEAR, MINYEAR, datetime, timedelta
 from typing import Final
 
@@ -26,6 +27,9 @@ QUOTED_CHARS_MAX: Final = 64
 It is long enough to recognize a key or a name. It is short enough that a file pasted by mistake does not hide the rest
 of the message.
 """
+
+QUOTED_KEYS_MAX: Final = 20
+"""How many keys an error message names, so that its advice stays on the screen."""
 
 
 def seconds_in(text: str, *, needs_unit: bool = False) -> float:
@@ -62,6 +66,11 @@ def moment_in(text: str, now: datetime) -> datetime | None:
     return moment if MINYEAR < moment.year < MAXYEAR else None  # Otherwise it might not exist in every zone.
 
 
+def local_text(moment: datetime) -> str:
+    """Format a time in the local zone. It has microseconds, so that it selects one change."""
+    return moment.astimezone().isoformat(timespec="microseconds")
+
+
 def duration_text(duration_s: float) -> str:
     """Format a duration in the largest unit that needs no fraction, as in ``30d`` or ``90s``."""
     for unit in ("d", "h", "m"):
@@ -81,3 +90,14 @@ def quoted(value: object) -> str:
         return repr(value) if len(value) <= QUOTED_CHARS_MAX else f"{value[:QUOTED_CHARS_MAX]!r}…"
     text = repr(value)
     return text if len(text) <= QUOTED_CHARS_MAX else f"{text[:QUOTED_CHARS_MAX]}…"
+
+
+def quoted_list(keys: Sequence[str]) -> str:
+    """Quote the first keys for an error message, and count the others."""
+    more = f" and {len(keys) - QUOTED_KEYS_MAX:,} more" if len(keys) > QUOTED_KEYS_MAX else ""
+    return ", ".join(map(quoted, keys[:QUOTED_KEYS_MAX])) + more
+
+
+def keys_text(key: str, is_prefix: bool) -> str:
+    """Name a key or a prefix in a message. A prefix gets no ``*``, because no command takes one."""
+    return f"the keys that begin with {quoted(key)}" if is_prefix else quoted(key)

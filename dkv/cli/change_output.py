@@ -1,7 +1,6 @@
-"""Prints the changes of ``dkv history show``: a heading for each request, and below it a line for each key."""
+"""Prints the changes of ``dkv history show`` and ``undo``: a heading for each request, and a line for each key."""
 
 import shutil
-import sys
 from collections.abc import Iterator, Sequence
 from itertools import groupby, takewhile
 from operator import attrgetter, eq
@@ -9,9 +8,9 @@ from typing import Final
 
 lazy from rich.cells import cell_len, set_cell_size
 
-from dkv.cli.commands import PIPE_WIDTH, print_line, visible
-from dkv.cli.moments import local_text
-from dkv.notation import counted
+from dkv.cli.commands import PIPE_WIDTH, is_terminal, print_line, visible
+from dkv.client.undo import Undo, UndoneChange
+from dkv.notation import counted, local_text
 from dkv.protocol.changes import Change, ChangedValue
 
 REQUESTS_SHOWN: Final = 20
@@ -32,10 +31,21 @@ _VALUES_WIDTH_MIN: Final = 2 * (len(_INDENT) + PART_WIDTH_MIN) + len(_ARROW)
 
 def print_changes(changes: Sequence[Change], total: int, *, may_shorten: bool) -> None:
     """Print ``changes``, which are the newest of ``total``. With ``may_shorten``, a terminal gets only a screenful."""
-    is_terminal = sys.stdout is not None and sys.stdout.isatty()
-    width = shutil.get_terminal_size().columns if is_terminal else PIPE_WIDTH
-    for line in lines_of(changes, total, width, is_short=may_shorten and is_terminal):
+    for line in lines_of(changes, total, line_width(), is_short=may_shorten and is_terminal()):
         print_line(line)
+
+
+def print_undo(undo: Undo) -> None:
+    """Print the request that is undone, and what each key holds and gets back."""
+    width = line_width()
+    key_width = _key_width(undo.changes, width)
+    print_line(_fitted(f"undo of {local_text(undo.time)}  {visible(undo.author)}", width))
+    for change in undo.changes:
+        print_line(_line(change, key_width, width))
+
+
+def line_width() -> int:
+    return shutil.get_terminal_size().columns if is_terminal() else PIPE_WIDTH
 
 
 def lines_of(changes: Sequence[Change], total: int, width: int, *, is_short: bool) -> Iterator[str]:
@@ -43,8 +53,7 @@ def lines_of(changes: Sequence[Change], total: int, width: int, *, is_short: boo
     if is_short:
         requests = requests[:REQUESTS_SHOWN]
     shown = [request[:KEYS_SHOWN] if is_short else request for request in requests]
-    longest = max(_width(visible(change.key)) for request in shown for change in request)
-    key_width = min(longest, max(PART_WIDTH_MIN, min(width // 2, width - _VALUES_WIDTH_MIN)))
+    key_width = _key_width([change for request in shown for change in request], width)
     for request, listed in zip(requests, shown, strict=True):
         yield _fitted(_heading(request), width)
         for change in listed:
@@ -53,6 +62,11 @@ def lines_of(changes: Sequence[Change], total: int, width: int, *, is_short: boo
             yield f"{_INDENT}and {counted(len(request) - len(listed), 'more key')}"
     if older := total - sum(map(len, requests)):
         yield f"and {counted(older, 'older change')}: use --limit {total} to see all"
+
+
+def _key_width(changes: Sequence[Change | UndoneChange], width: int) -> int:
+    longest = max((_width(visible(change.key)) for change in changes), default=0)
+    return min(longest, max(PART_WIDTH_MIN, min(width // 2, width - _VALUES_WIDTH_MIN)))
 
 
 def _heading(request: list[Change]) -> str:
@@ -64,7 +78,7 @@ def _heading(request: list[Change]) -> str:
     return f"{heading}  {verb} {counted(len({change.key for change in request}), 'key')}"
 
 
-def _line(change: Change, key_width: int, width: int) -> str:
+def _line(change: Change | UndoneChange, key_width: int, width: int) -> str:
     key = _fitted_from_end(visible(change.key), key_width)
     start = f"{_INDENT}{key}{' ' * (key_width - _width(key))}  "
     room = max(2 * PART_WIDTH_MIN, width - _width(start) - len(_ARROW))

@@ -1,4 +1,4 @@
-"""The commands ``dkv history``, which show who changed kept keys, and say which prefixes are kept."""
+"""The commands ``dkv history``, which show and undo the changes of kept keys, and say which prefixes are kept."""
 
 import shlex
 from datetime import datetime
@@ -6,19 +6,21 @@ from datetime import datetime
 import click
 import msgspec
 
-from dkv.cli.change_output import print_changes
+from dkv.cli.change_output import print_changes, print_undo
 from dkv.cli.commands import Options, client_command, complain, print_json, print_line
-from dkv.cli.listings import read_listing
-from dkv.cli.moments import Moment, local_text
+from dkv.cli.listings import how_to_keep, read_listing
+from dkv.cli.moments import Moment
+from dkv.client.locking.locks import drive
 from dkv.client.requests import changes
 from dkv.client.requests.arguments import TTL_S_MAX
 from dkv.client.requests.changes import Listing
-from dkv.errors import ClientExit, exit_codes
-from dkv.notation import counted, duration_text
+from dkv.client.undo import how_to_finish, planning, writing
+from dkv.errors import ClientExit, UnknownOutcome, exit_codes
+from dkv.notation import counted, duration_text, local_text, quoted_list
 from dkv.protocol.changes import ChangePage, HistoryRule, KeptReply
 from dkv.runtime.command_line import CommandsByTask, Time
 
-_HELP = """Show who changed a key, when, and from what.
+_HELP = """Show who changed a key, when, and from what, and undo a change.
 
 The history is kept only for the prefixes for which an admin has turned it on.
 
@@ -26,6 +28,7 @@ The history is kept only for the prefixes for which an admin has turned it on.
 Examples:
   dkv history on config/ --keep 30d
   dkv history show config/ --prefix
+  dkv history undo config/checkout
   dkv export config/ --at 10m > then.jsonl && dkv import --replace config/ then.jsonl
 """
 
@@ -34,7 +37,8 @@ _prefix_option = click.option("--prefix", "is_prefix", is_flag=True, help="All k
 
 def history_commands() -> list[click.Command]:
     """Return the commands that ``dkv`` adds from this module."""
-    return [CommandsByTask("history", [_show, _on, _off, _rules, _purge], help=_HELP, epilog=exit_codes("dkv"))]
+    commands = [_show, _undo, _on, _off, _rules, _purge]
+    return [CommandsByTask("history", commands, help=_HELP, epilog=exit_codes("dkv"))]
 
 
 @client_command("show", answers_no=True, timeout_help="The timeout of each page of 1000 changes, with all retries.")
@@ -45,7 +49,8 @@ def history_commands() -> list[click.Command]:
 def _show(options: Options, key: str, is_prefix: bool, since: datetime | None, limit: int | None) -> None:
     """List the changes of KEY, newest first. Exit code 1 if it has none, and its history is not kept.
 
-    A time in the list, given to "dkv export --at", selects the state just before that change.
+    A time in the list selects that request for "dkv history undo --at", and the state just before it for "dkv get --at"
+    and "dkv export --at".
 
     \b
     Examples:
@@ -64,11 +69,7 @@ def _show(options: Options, key: str, is_prefix: bool, since: datetime | None, l
     elif last.rules:
         print_line(f"No change is recorded{'' if since is None else f' since {local_text(since)}'}.")
     if not last.rules:
-        folder = key if is_prefix else key[: key.rfind("/") + 1] or key
-        command = f"dkv history on {shlex.quote(folder) if folder else 'PREFIX'} --keep 30d"
-        complain(
-            f"The history of {_named(key, is_prefix)} is not kept. To record its changes, an admin runs: {command}"
-        )
+        complain(how_to_keep(key, is_prefix))
         if not found:
             raise click.exceptions.Exit(ClientExit.REFUSED)
     elif not options.json:
@@ -84,6 +85,43 @@ def _mention_purges(page: ChangePage) -> None:
 
 def _named(key: str, is_prefix: bool) -> str:
     return f"{key}*" if is_prefix else key
+
+
+@client_command("undo", timeout_help="The timeout of each request, with all retries.")
+@click.argument("key")
+@_prefix_option
+@click.option("--at", type=Moment(), help='The time of the request, exactly as "dkv history show" lists it.')
+@click.option("--force", is_flag=True, help="Also overwrite keys that have changed since, or may have.")
+@click.option("--dry-run", is_flag=True, help="Print what would be written, and change nothing.")
+def _undo(options: Options, key: str, is_prefix: bool, at: datetime | None, force: bool, dry_run: bool) -> None:
+    """Write back what one request changed in KEY: the newest request, or the one of --at.
+
+    If a key no longer has the value that the request left, nothing is changed. Up to 128 keys and 2 MiB are written in
+    one transaction. No key is revived whose TTL has run out. The undo is recorded too, so it can be undone.
+
+    \b
+    Examples:
+      dkv history undo config/checkout
+      dkv history undo config/ --prefix --at 2027-01-05T03:12:07.481516+01:00 --dry-run
+    """
+    with options.bulk_client() as client:
+        undo = drive(planning(client._session, key, is_prefix, at, force=force), client._ask)
+        if undo.expired:
+            complain(f"not revived, because the TTL has run out: {quoted_list(undo.expired)}")
+        if undo.transactions > 1:
+            complain(f"The undo is not atomic: it takes {undo.transactions} transactions, and can be interrupted.")
+            complain(how_to_finish(undo))
+        if not dry_run:
+            try:
+                drive(writing(client._session, undo, force=force), client._ask)
+            except KeyboardInterrupt:
+                raise UnknownOutcome(f"Interrupted. Keys may have been written back. {how_to_finish(undo)}") from None
+    if options.json:
+        print_json(undo)
+        return
+    print_undo(undo)
+    keys = counted(len(undo.changes), "key")
+    print_line(f"dry run: {keys} would be written back" if dry_run else f"ok, {keys} written back")
 
 
 @client_command("on")

@@ -3,6 +3,7 @@
 import sys
 from contextlib import suppress
 from dataclasses import replace
+from datetime import datetime
 
 import click
 
@@ -18,11 +19,13 @@ from dkv.cli.commands import (
     print_value,
     value_limit,
 )
+from dkv.cli.moments import Moment
 from dkv.cli.parsing import TakesNegativeNumbers
 from dkv.client.requests import arguments
-from dkv.errors import ClientExit, DkvError, NotAnInteger
+from dkv.errors import ClientExit, Compacted, DkvError, NotAnInteger
 from dkv.notation import quoted
 from dkv.runtime.command_line import Time
+lazy from dkv.cli.listings import read_past_row
 
 
 def key_commands() -> list[click.Command]:
@@ -43,7 +46,8 @@ _cas = click.option(
 @click.argument("key")
 @level_option
 @click.option("--meta", is_flag=True, help="With -o json: include the creation revision and the remaining TTL.")
-def _get(options: Options, key: str, level: arguments.ReadLevel, meta: bool) -> None:
+@click.option("--at", type=Moment(), help="A kept key's value just before this time: an age such as 10m, or ISO 8601.")
+def _get(options: Options, key: str, level: arguments.ReadLevel, meta: bool, at: datetime | None) -> None:
     """Print the value of KEY. Exit code 1 if it has none, and 4 if the cluster cannot tell.
 
     A file or a pipe gets the value and nothing else; in a terminal a line end follows, and control characters are shown
@@ -54,12 +58,17 @@ def _get(options: Options, key: str, level: arguments.ReadLevel, meta: bool) -> 
       dkv get greeting
       dkv get greeting --level none -o json
       dkv get config > config.json
+      dkv get config/checkout --at 10m
       dkv get -- -1              a key that begins with a dash
     """
     with options.client(level) as client:
-        row = client.get_row(key, meta=meta)
+        try:
+            row = client.get_row(key, meta=meta) if at is None else read_past_row(client, key, at)
+        except Compacted as error:  # Its usual exit code would mean that the key had no value.
+            complain(f"{error.message} [{error.code}]")
+            raise click.exceptions.Exit(ClientExit.UNREACHABLE) from None
     if row is None:
-        complain(f"key {quoted(key)} has no value [KEY_NOT_FOUND]")
+        complain(f"key {quoted(key)} {'has' if at is None else 'had'} no value [KEY_NOT_FOUND]")
         raise click.exceptions.Exit(ClientExit.REFUSED)
     if options.json:
         more = {"created": row.created, "ttl": row.ttl} if meta else {}

@@ -1,4 +1,4 @@
-"""Reads the recorded changes of kept keys, for ``dkv history show`` and ``dkv export --at``."""
+"""Reads the recorded changes of kept keys, for ``dkv history show``, and for ``--at`` of ``get`` and ``export``."""
 
 import shlex
 import sys
@@ -9,17 +9,14 @@ from typing import Final
 import click
 
 from dkv.cli.commands import complain
-from dkv.cli.moments import local_text
 from dkv.cli.past import Listed, Past, state_at
 from dkv.client.requests.changes import Listing
 from dkv.client.requests.scans import Item
+from dkv.client.session import Row
 from dkv.client.sync import Client
 from dkv.errors import Compacted
-from dkv.notation import counted, quoted
+from dkv.notation import counted, local_text, quoted, quoted_list
 from dkv.protocol.changes import ChangePage
-
-NAMED_KEYS_MAX: Final = 20
-"""How many keys a refusal names, so that its advice stays on the screen. ``--keep-unknown`` lists all."""
 
 NOTABLE_SHIFT: Final = timedelta(seconds=1)
 """A result that is this much earlier than requested is reported. Concurrent writes cause smaller differences."""
@@ -49,56 +46,74 @@ def read_past(
 
     ``scan`` reads a snapshot of the keys with a prefix. The module ``past`` explains the order of the reads.
     """
-    first = _listed(client, prefix, at, has_values=False)
-    snapshot = list(scan(prefix))
-    second = _listed(client, prefix, at, has_values=True)
-    past = state_at(at, datetime.now(UTC), first, snapshot, second)
+    past = _read_past(client, prefix, True, at, scan)
     if past.unknown and not keeps_unknown:
-        raise _unknown(past.unknown)
+        raise _unknown(past, "add --keep-unknown to export these keys as they are now")
     _report(past, at)
     return past.items
 
 
-def _listed(client: Client, prefix: str, at: datetime, *, has_values: bool) -> Listed:
-    listing = Listing(prefix, True, has_values=has_values)
+def read_past_row(client: Client, key: str, at: datetime) -> Row | None:
+    """Return the key as it was just before ``at``, or None if it had no value. Raises ``Compacted``."""
+
+    def get(key: str) -> list[Item]:
+        row = client.get_row(key, "linearizable", meta=True)
+        return [] if row is None else [Item(key, row.value, row.revision, row.ttl)]
+
+    past = _read_past(client, key, False, at, get)
+    if past.unknown:
+        raise _unknown(past, "see dkv history show")
+    _report(past, at)
+    return next((Row(item.value, item.revision, ttl=item.ttl) for item in past.items), None)
+
+
+def _read_past(client: Client, key: str, is_prefix: bool, at: datetime, read: Callable[[str], Iterable[Item]]) -> Past:
+    first = _listed(client, key, is_prefix, at, has_values=False)
+    snapshot = list(read(key))
+    second = _listed(client, key, is_prefix, at, has_values=True)
+    return state_at(at, datetime.now(UTC), first, snapshot, second)
+
+
+def _listed(client: Client, key: str, is_prefix: bool, at: datetime, *, has_values: bool) -> Listed:
+    listing = Listing(key, is_prefix, has_values=has_values)
     last = read_listing(client, listing)
-    _check_reach(prefix, at, last)
+    _check_reach(key, is_prefix, at, last)
     return Listed(listing.newest_first(), last.purges)
 
 
-def _check_reach(prefix: str, at: datetime, page: ChangePage) -> None:
-    """Raise ``Compacted`` unless one rule has recorded all changes under ``prefix`` since ``at``."""
+def how_to_keep(key: str, is_prefix: bool) -> str:
+    """Return the message for a key or a prefix whose history is not kept."""
+    folder = key if is_prefix else key[: key.rfind("/") + 1] or key
+    command = f"dkv history on {shlex.quote(folder) if folder else 'PREFIX'} --keep 30d"
+    return f"The history of {quoted(key)} is not kept. To record it from now on, an admin runs: {command}"
+
+
+def _check_reach(key: str, is_prefix: bool, at: datetime, page: ChangePage) -> None:
+    """Raise ``Compacted`` unless one rule has recorded all changes of the key or prefix since ``at``."""
     if not page.rules:
-        command = f"dkv history on {shlex.quote(prefix) if prefix else 'PREFIX'} --keep 30d"
-        raise Compacted(
-            f"The history of {quoted(prefix)} is not kept. Nothing was exported; to record it from now on, an admin "
-            f"runs: {command}"
-        )
+        raise Compacted(how_to_keep(key, is_prefix))
     rule = page.rules[0]
-    if not prefix.startswith(rule.prefix):
+    if not key.startswith(rule.prefix):
         raise Compacted(
-            f"The history is kept only for a part of {quoted(prefix)}, such as {quoted(rule.prefix)}. Nothing was "
+            f"The history is kept only for a part of {quoted(key)}, such as {quoted(rule.prefix)}. Nothing was "
             "exported; export each kept prefix by itself."
         )
     if rule.complete_from is None:
         raise Compacted(
-            f"The history of {quoted(rule.prefix)} may have gaps, because dkv history on did not finish. Nothing was "
-            "exported; an admin repeats that command."
+            f"The history of {quoted(rule.prefix)} may have gaps, because dkv history on did not finish. An admin "
+            "repeats that command."
         )
     if at < rule.complete_from:
         raise Compacted(
-            f"The history of {quoted(rule.prefix)} reaches back only to {local_text(rule.complete_from)}. Nothing was "
-            "exported; choose a later time, or restore a backup."
+            f"The history of {quoted(rule.prefix)} reaches back only to {local_text(rule.complete_from)}. Choose a "
+            "later time, or restore a backup."
         )
 
 
-def _unknown(keys: list[str]) -> Compacted:
-    named = ", ".join(map(quoted, keys[:NAMED_KEYS_MAX]))
-    more = f" and {len(keys) - NAMED_KEYS_MAX:,} more" if len(keys) > NAMED_KEYS_MAX else ""
+def _unknown(past: Past, advice: str) -> Compacted:
     return Compacted(
-        f"The past of {named}{more} is unknown, after a purge or after too many changes. Nothing was exported; choose "
-        "a later time, or add --keep-unknown to export these keys as they are now. If no time works, a node's clock "
-        "was ahead; purge the history of these keys."
+        f"The past of {quoted_list(past.unknown)} is unknown, after a purge or after too many changes. Choose a later "
+        f"time, or {advice}. If no time works, a node's clock was ahead; purge the history of these keys."
     )
 
 

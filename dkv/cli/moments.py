@@ -1,4 +1,4 @@
-"""Points in time on the command line. A time without a zone is local, and a printed time always shows its zone."""
+"""Points in time on the command line. A time without a zone is local."""
 
 from datetime import UTC, datetime
 from typing import Any
@@ -18,8 +18,3 @@ class Moment(click.ParamType[datetime]):
         if moment is None:
             self.fail(f"{quoted(value)} is not {MOMENTS}.", parameter, context)
         return moment.astimezone(UTC)
-
-
-def local_text(moment: datetime) -> str:
-    """Format a time in the local zone. It has microseconds, so that it selects one change."""
-    return moment.astimezone().isoformat(timespec="microseconds")

@@ -23,6 +23,7 @@ from itertools import pairwise
 from operator import attrgetter
 from typing import Final, NamedTuple
 
+from dkv.client.requests.changes import value_before
 from dkv.client.requests.scans import Item
 from dkv.protocol.changes import Change, PurgedKeys
 
@@ -137,11 +138,5 @@ def _lacks_needed_change(chain: list[Change], cut: _Cut, settled: set[_Place]) -
 
 
 def _item_before(change: Change, now: datetime) -> Item | None:
-    """The key as it was before the change, or None if it did not exist, or would have expired by ``now``."""
-    old = change.old
-    if old is None:
-        return None
-    if old.ttl is None:
-        return Item(change.key, old.value, old.revision, None)
-    left_s = round(old.ttl - max(0.0, (now - change.time).total_seconds()), 3)
-    return Item(change.key, old.value, old.revision, left_s) if left_s > 0 else None
+    old = value_before(change, now)
+    return None if old is None else Item(change.key, old.value, old.revision, old.ttl)

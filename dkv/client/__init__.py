@@ -23,6 +23,7 @@ from dkv.client.requests.tokens import TokenInfo
 from dkv.client.requests.txn import Delete, Get, Incr, Set, Txn, TxnResult
 from dkv.client.session import Row
 from dkv.client.sync import Client
+from dkv.client.undo import Undo, UndoneChange
 from dkv.client.watches.watch_sync import Watch
 from dkv.client.watches.watching import WatchEvent
 from dkv.errors import (
@@ -150,6 +151,8 @@ __all__ = [
     "TxnFailed",
     "TxnResult",
     "Unauthorized",
+    "Undo",
+    "UndoneChange",
     "Unimplemented",
     "UnknownOutcome",
     "Unreachable",

@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.asyncio, pytest.mark.parametrize("start_edge", [True],
 ADMINISTRATION = {
     *("status", "nodes", "leader", "hashkv", "leave", "remove", "transfer", "unlock"),
     *("shards", "set_shards", "move_slots", "move_replica", "transfer_group"),
-    *("changes", "keep_history", "stop_history", "purge_history", "history_rules"),
+    *("changes", "undo", "keep_history", "stop_history", "purge_history", "history_rules"),
     *("create_token", "update_token", "revoke_token", "tokens"),
 }
 WITHOUT_REQUESTS = {"close", "from_env"}

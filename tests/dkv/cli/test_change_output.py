@@ -8,9 +8,9 @@ import pytest
 from rich.cells import cell_len
 
 from dkv.cli.change_output import KEYS_SHOWN, REQUESTS_SHOWN, lines_of
-from dkv.cli.moments import Moment, local_text
+from dkv.cli.moments import Moment
 from dkv.client import Change
-from dkv.notation import duration_text
+from dkv.notation import duration_text, local_text
 from dkv.protocol.changes import changed_value
 
 TIME = datetime(2027, 1, 5, 2, 12, 7, 481516, UTC)

@@ -263,6 +263,7 @@ def history(client, key, value):
     client.delete_prefix(key)
     deleted = {each.key: each.old.value for each in client.changes(key, prefix=True) if each.kind == "delete"}
     assert deleted == dict.fromkeys(spread(key), value)
+    assert len(client.undo(key, prefix=True, dry_run=True).changes) == len(deleted)
     assert client.stop_history(key)
     assert client.purge_history(key, prefix=True) == 2 * len(deleted)
 
@@ -274,6 +275,8 @@ def history_by_command(dkv, key, value):
     deleted_at = dkv("history", "show", key).split()[0].decode()
     assert value_in(json.loads(dkv("export", key, "--at", deleted_at))) == value
     dkv("history", "off", key)
+    dkv("history", "undo", key)
+    assert value_in(dkv.json("get", key)) == value
     assert b"purged 1 version" in dkv("history", "purge", key)
 
 

@@ -6,15 +6,32 @@ import json
 import random
 import signal
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 from datetime import timedelta
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
 
 from dkv import __version__
 from dkv.cli.listings import read_past
-from dkv.client import AsyncClient, BadRequest, Client, Compacted, Delete, Forbidden, Get, Incr, NoSpace, Set, TooLarge
+from dkv.client import (
+    AsyncClient,
+    BadRequest,
+    Change,
+    Client,
+    Compacted,
+    Delete,
+    Forbidden,
+    Get,
+    Incr,
+    NoSpace,
+    Set,
+    TooLarge,
+    TxnFailed,
+    Undo,
+    UndoneChange,
+)
 from dkv.kv.features import KEPT_HISTORY, USUAL
 from dkv.kv.versions.recording import DELETED_KEYS_MAX, VERSIONS_MAX
 from tests.system.commands import answer, dkv
@@ -128,6 +145,41 @@ def test_every_past_state_is_one_of_the_model_through_kills_moves_wrong_clocks_a
         for address in nodes.addresses:
             with Client(address, PATIENCE_S, token=tokens["ann"], ca=nodes.ca) as reader:
                 assert reader.changes("c/", prefix=True) == changes
+
+        def undo_newest(attempts: int) -> None:
+            with connect(undoer) as client:
+                for _ in range(attempts):
+                    with suppress(TxnFailed):
+                        undos.append(client.undo("c/", prefix=True))
+
+        undos: list[Undo] = []
+        undoer = admin.create_token("undoer", write="c/")
+        compete(5, lambda: undo_newest(6))
+        write("ann", 6)
+        done = len(undos)
+        undo_newest(2)
+        assert len(undos) == done + 2
+        assert_undone_exactly(admin, undos, [values for _, (_, values) in sorted(batches.items())])
+
+
+def assert_undone_exactly(client: Client, undos: list[Undo], batches: list[dict[str, str | None]]) -> None:
+    """Each undo has replaced only what its request left, by what that request found, and the batches are all there."""
+
+    def values_of(change: Change | UndoneChange) -> tuple[object, object]:
+        return change.old and change.old.value, change.new and change.new.value
+
+    changes = sorted(client.changes("c/", prefix=True), key=lambda each: each.number)
+    for key in KEYS:
+        chain = [each for each in changes if each.key == key]
+        assert all(values_of(one)[1] == values_of(following)[0] for one, following in pairwise(chain))
+        assert client.get(key) == values_of(chain[-1])[1]
+        requested = {each.time: values_of(each) for each in chain}
+        taken_back = [requested[undo.time][::-1] for undo in undos if key in [each.key for each in undo.changes]]
+        assert [values_of(each) for each in chain if each.author == "undoer"] == taken_back
+        sets = [each.new.value for each in chain if each.author != "undoer" and each.new and " " in each.new.value]
+        assert sets == [values[key] for values in batches if " " in (values.get(key) or "")]
+    last = undos[-1]
+    assert [each.key for each in last.changes] == sorted(each.key for each in changes if each.time == last.time)
 
 
 def put_from(source: str, node: Process, target: str, value: str) -> int:
