@@ -155,7 +155,7 @@ def _consequences(kept: KeptReply, before: HistoryRule | None) -> list[str]:
     elif kept.keep < before.keep:
         remarks.append(_what_stays(kept.prefix))
     elif kept.keep > before.keep:
-        remarks.append("The recorded versions keep their shorter retention, so export --at begins anew from now.")
+        remarks.append(f"The versions that are recorded already still expire after {duration_text(before.keep)}.")
     if kept.raised_feature_level:
         remarks.append("The cluster is now at feature level 8, and cannot be rolled back to dkv 0.18.")
     return remarks

@@ -202,7 +202,7 @@ def _begun(old: Rules, prefix: str, keep_ms: int, since_us: int) -> Rules:
     rule = old.by_prefix.get(prefix)
     if rule is None or rule.keep_ms != keep_ms:
         raise _changed_meanwhile()
-    return old.with_rule(prefix, Rule(keep_ms, rule.since_us or since_us))
+    return old.with_rule(prefix, Rule(keep_ms, rule.since_us or since_us, rule.earlier))
 
 
 def _changed_meanwhile() -> Busy:

@@ -8,7 +8,6 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 import msgspec
-from msgspec.structs import replace
 
 from dkv.errors import BadRequest, TooLarge
 from dkv.kv.commands import SYSTEM_PREFIX, Row
@@ -20,19 +19,38 @@ RULES_MAX: Final = 64
 PURGES_MAX: Final = 128
 """The limits for rules and for remembered purges. With keys of 4 KiB, their row still fits into a value of 1 MiB."""
 
+EARLIER_MAX: Final = 4
+"""How many of its shorter retentions a rule remembers. An admin rarely raises one more than twice in a row."""
+
 
 class Rule(msgspec.Struct, frozen=True, array_like=True):
     """The retention of a kept prefix.
 
-    Every change from ``since_us`` on is recorded. That is None while some node may not know the rule yet.
+    Every change from ``since_us`` on is recorded with ``keep_ms``. That time is None while some node may not know the
+    rule yet. ``earlier`` has the same two numbers for the shorter retentions before, whose versions keep their expiry.
+    dkv 0.19 ignores that field, and so claims less history.
     """
 
     keep_ms: int
     since_us: int | None = None
+    earlier: tuple[tuple[int, int], ...] = ()
 
     def complete_from_us(self, now_us: int) -> int | None:
         """The earliest time from which all changes are still stored, apart from purges and the limit for each key."""
-        return None if self.since_us is None else max(self.since_us, now_us - 1000 * self.keep_ms)
+        return min((max(since_us, now_us - 1000 * keep_ms) for keep_ms, since_us in self._periods()), default=None)
+
+    def with_retention(self, keep_ms: int) -> Rule:
+        if keep_ms > self.keep_ms:
+            return Rule(keep_ms, None, self._periods()[-EARLIER_MAX:])
+        return Rule(keep_ms, self.since_us, tuple((min(each, keep_ms), since_us) for each, since_us in self.earlier))
+
+    def not_before(self, time_us: int) -> Rule:
+        """Return the rule without a claim to the changes before ``time_us``."""
+        earlier = tuple((keep_ms, max(since_us, time_us)) for keep_ms, since_us in self.earlier)
+        return Rule(self.keep_ms, None if self.since_us is None else max(self.since_us, time_us), earlier)
+
+    def _periods(self) -> tuple[tuple[int, int], ...]:
+        return self.earlier if self.since_us is None else (*self.earlier, (self.keep_ms, self.since_us))
 
 
 class Subject(msgspec.Struct, frozen=True, array_like=True):
@@ -70,15 +88,12 @@ class Rules(msgspec.Struct, frozen=True, array_like=True):
         return {prefix: rule for prefix, rule in sorted(self.by_prefix.items()) if subject.meets(Subject(prefix, True))}
 
     def with_retention(self, prefix: str, keep_ms: int) -> Rules:
-        """Add or change a rule. Raises ``BadRequest`` or ``TooLarge``.
-
-        After a longer retention the history is incomplete again, because the stored versions keep their shorter one.
-        """
+        """Add or change a rule. Raises ``BadRequest`` or ``TooLarge``."""
         before = self.by_prefix.get(prefix)
-        if before is None:
-            self._check_new(prefix)
-        since_us = before.since_us if before is not None and keep_ms <= before.keep_ms else None
-        return self.with_rule(prefix, Rule(keep_ms, since_us))
+        if before is not None:
+            return self.with_rule(prefix, before.with_retention(keep_ms))
+        self._check_new(prefix)
+        return self.with_rule(prefix, Rule(keep_ms))
 
     def _check_new(self, prefix: str) -> None:
         for other in self.meeting(Subject(prefix, True)):
@@ -109,8 +124,7 @@ class Rules(msgspec.Struct, frozen=True, array_like=True):
         if len(purges) > PURGES_MAX:
             oldest = purges.pop(0)
             for prefix, rule in self.meeting(oldest.subject).items():
-                if rule.since_us is not None:
-                    by_prefix[prefix] = replace(rule, since_us=max(rule.since_us, oldest.time_us or now_us))
+                by_prefix[prefix] = rule.not_before(oldest.time_us or now_us)
         return Rules(by_prefix, purges)
 
     def _matters(self, purge: Purge, now_us: int) -> bool:

@@ -1,18 +1,55 @@
 """The rules of the history never claim more than is stored."""
 
+import random
+
 import pytest
+from msgspec.structs import replace
 
 from dkv.errors import BadRequest, TooLarge
 from dkv.kv.commands import KEY_BYTES_MAX, VALUE_BYTES_MAX, VERSION_PREFIX
 from dkv.kv.versions import rules
-from dkv.kv.versions.rules import PURGES_MAX, RULES_MAX, Purge, Rule, Rules, Subject
+from dkv.kv.versions.rules import EARLIER_MAX, PURGES_MAX, RULES_MAX, Purge, Rule, Rules, Subject
+from tests.tiers import scaled
 
 KEPT = Rules({"c/": Rule(1000, 50)})
 
 
-@pytest.mark.parametrize(("keep_ms", "since_us"), [(999, 50), (1000, 50), (1001, None)])
-def test_only_a_longer_retention_makes_a_history_incomplete(keep_ms, since_us):
-    assert KEPT.with_retention("c/", keep_ms).by_prefix == {"c/": Rule(keep_ms, since_us)}
+@pytest.mark.parametrize(
+    ("keep_ms", "rule"), [(999, Rule(999, 50)), (1000, Rule(1000, 50)), (1001, Rule(1001, None, ((1000, 50),)))]
+)
+def test_only_a_longer_retention_needs_a_new_start(keep_ms, rule):
+    assert KEPT.with_retention("c/", keep_ms).by_prefix == {"c/": rule}
+
+
+@pytest.mark.parametrize(("now_us", "from_us"), [(900, 50), (1300, 300), (1800, 500), (5600, 600)])
+def test_times_before_a_longer_retention_stay_complete_for_the_old_one(now_us, from_us):
+    raised = replace(Rule(1, 50).with_retention(5), since_us=500)
+    assert raised.complete_from_us(now_us) == from_us
+    assert raised.not_before(400).complete_from_us(now_us) == max(400, from_us)
+
+
+@pytest.mark.parametrize("seed", range(scaled(50)))
+def test_no_sequence_of_retentions_claims_a_version_that_has_expired(seed):
+    rng = random.Random(seed)
+    rule = Rule(5, 0)
+    expiries_us = {}
+    for now_us in range(0, 40_000, 500):
+        before = rule
+        if rng.random() < 0.3:
+            rule = rule.with_retention(rng.randint(1, 20))
+            assert (
+                rule.keep_ms < before.keep_ms
+                or len(before.earlier) == EARLIER_MAX
+                or (rule.complete_from_us(now_us) == before.complete_from_us(now_us))
+            )
+        if rule.since_us is None and rng.random() < 0.7:
+            rule = replace(rule, since_us=now_us)
+        # Until a longer retention has its start, a node may still record with any earlier one.
+        known_ms = rule.keep_ms if rule.since_us is not None else rule.earlier[-1][0]
+        expiries_us[now_us] = now_us + 1000 * known_ms
+        from_us = rule.complete_from_us(now_us)
+        assert all(expiry_us >= now_us for time_us, expiry_us in expiries_us.items() if time_us >= from_us)
+        assert len(rule.earlier) <= EARLIER_MAX
 
 
 @pytest.mark.parametrize(("rule", "from_us"), [(Rule(1), None), (Rule(1, 4500), 4500), (Rule(1, 50), 4000)])

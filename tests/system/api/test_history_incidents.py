@@ -168,3 +168,11 @@ def test_an_undo_needs_only_the_rights_to_read_and_write_its_keys(node, client, 
     asyncio.run(run())
     assert stored(client, kept) == {"other": "1"}
     assert client.changes(f"{kept}own/a")[0].author == "ann"
+
+
+def test_a_longer_retention_keeps_the_way_back(client, dkv, kept):
+    client.set(f"{kept}a", "1")
+    client.delete_prefix(kept)
+    for keep in ("7d", "30d"):
+        assert "still expire after" in dkv("history", "on", kept, "--keep", keep).stdout
+    assert '"val":"1"' in dkv("export", kept, "--at", newest_time(client, kept)).stdout
