@@ -175,7 +175,8 @@ def _start(rule: HistoryRule) -> str:
 def _off(options: Options, prefix: str) -> None:
     """Record no more changes under PREFIX. Exit code 1 if it has no rule.
 
-    The recorded versions stay for their retention, unless "dkv history purge" removes them.
+    This ends --at of "dkv get" and "dkv export" for all times so far, even if the history is turned on again. It frees
+    no memory: the recorded versions stay for their retention, and "dkv history show" and "undo" still use them.
 
     \b
     Example:
@@ -188,6 +189,7 @@ def _off(options: Options, prefix: str) -> None:
         client.stop_history(prefix, timeout=options.change_timeout)
     options.say(f"ok, changes of {prefix}* are no longer recorded", {"prefix": prefix, "stopped": True})
     if not options.json:
+        print_line("This ends --at of dkv get and dkv export for these keys. dkv history show and undo still work.")
         print_line(_what_stays(prefix))
 
 

@@ -514,6 +514,12 @@ class KeyValue:
         """The part of ``size_bytes`` that the versions take."""
         return self._rows.versions_bytes
 
+    @property
+    def purged_count(self) -> int:
+        """The part of ``versions_count`` that is purged, but not removed yet."""
+        pending = self._rows.deletions
+        return sum([len(each.order) for each in pending if each.prefix < FIRST_USER_KEY]) if pending else 0
+
     def count_versions(self, prefix: str) -> int:
         """The number of versions of the keys with this prefix, including expired ones that are not swept yet."""
         first = names.under(prefix)

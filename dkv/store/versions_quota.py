@@ -7,9 +7,10 @@ not fill the store for other keys either (``excess_bytes``).
 As with ``quota``, every node computes it, and only a leader enforces it.
 """
 
+import shlex
 from typing import Final
 
-from dkv.errors import NoSpace
+from dkv.errors import Busy, DkvError, NoSpace
 from dkv.kv.commands import Command, Op, note_of
 from dkv.kv.properties import GROWING
 from dkv.kv.sharded.entries import prepared_by
@@ -31,9 +32,18 @@ RESUME_SHARE: Final = 0.95
 VERSION_OVERHEAD_BYTES: Final = 450
 """Python's overhead for a version, besides its encoded row. It includes the item in the index of expiries."""
 
+RETRY_AFTER_S: Final = 0.2
+"""A node clears away about 10,000 purged versions in this time."""
+
 
 def estimate_versions_bytes(machine: KeyValue) -> int:
     return machine.versions_bytes + VERSION_OVERHEAD_BYTES * machine.versions_count
+
+
+def estimate_purged_bytes(machine: KeyValue) -> int:
+    """The part of the versions' memory that is purged, but not cleared away yet. It assumes versions of equal size."""
+    count = machine.purged_count
+    return estimate_versions_bytes(machine) * count // machine.versions_count if count else 0
 
 
 def sets_kept_key(command: Command, machine: KeyValue) -> bool:
@@ -50,27 +60,30 @@ def sets_kept_key(command: Command, machine: KeyValue) -> bool:
 class VersionsQuota:
     """Tracks the versions' memory against their limit, as of the last update."""
 
-    __slots__ = ("is_full", "largest", "limit_bytes", "used_bytes")
+    __slots__ = ("is_full", "largest", "limit_bytes", "purged_bytes", "used_bytes")
 
     def __init__(self) -> None:
         self.used_bytes = 0
+        self.purged_bytes = 0
+        """The memory of purged versions that are being cleared away. It is no part of ``used_bytes``."""
         self.limit_bytes = 0
         self.is_full = False
         self.largest = ""
-        """The kept prefix with the most versions, or "" if prefixes that are no longer kept have more.
+        """The prefix with the most versions, whether it is still kept or not.
 
         It is up to date only while ``is_nearly_full``.
         """
 
-    def follow(self, used_bytes: int, free_bytes: int) -> None:
+    def follow(self, used_bytes: int, free_bytes: int, purged_bytes: int = 0) -> None:
         """Update the versions' memory. ``free_bytes`` is what the store would have left without any versions."""
         self.used_bytes = used_bytes
+        self.purged_bytes = purged_bytes
         self.limit_bytes = max(0, int(SHARE * free_bytes))
         self.is_full = used_bytes > self.limit_bytes * (RESUME_SHARE if self.is_full else 1.0)
 
     def excess_bytes(self, store_limit_bytes: int) -> int:
-        """The versions' memory that does not count against the store's limit: all beyond their largest share."""
-        return max(0, self.used_bytes - int(SHARE * store_limit_bytes))
+        """The versions' memory that does not count against the store's limit: purged, or beyond their share."""
+        return self.purged_bytes + max(0, self.used_bytes - int(SHARE * store_limit_bytes))
 
     @property
     def is_nearly_full(self) -> bool:
@@ -79,12 +92,14 @@ class VersionsQuota:
     def describe(self) -> str:
         """A clause on the memory in use, and on the prefix with the most versions."""
         use = f"{format_size(self.used_bytes)} of the {format_size(self.limit_bytes)} that it may use"
-        owner = f"{quoted(self.largest)} has" if self.largest else "prefixes whose history is off have"
-        return f"it takes {use}, and {owner} the most versions"
+        return f"it takes {use}, and {quoted(self.largest)} has the most versions"
 
-    def refusal(self) -> NoSpace:
+    def refusal(self) -> DkvError:
+        if self.purged_bytes:
+            text = "The history of kept keys is full until a purge has ended. Nothing was changed; try again shortly."
+            return Busy(text, retry_after_s=RETRY_AFTER_S)
         return NoSpace(
-            f"The history of kept keys is full: {self.describe()}. Nothing was changed. Remove versions with dkv "
-            "history purge, or stop recording with dkv history off.",
+            f"The history of kept keys is full: {self.describe()}. Nothing was changed. To remove those versions, an "
+            f"admin runs: dkv history purge {shlex.quote(self.largest)} --prefix",
             retryable=False,
         )

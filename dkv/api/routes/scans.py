@@ -157,7 +157,7 @@ class ScanRoutes:
             raise TooLarge(
                 f"The prefix has more kept keys than one request can record in their history. The limits are "
                 f"{DELETED_KEYS_MAX} keys and {format_size(DELETED_BYTES_MAX)}, and lower for each group of a sharded "
-                "cluster. Nothing was deleted; delete longer prefixes one by one, or use dkv history off first."
+                "cluster. Nothing was deleted; delete longer prefixes one by one."
             )
         return self._envelope.reply(exchange, _encode(DeletedBody(result.value, result.revision)))
 

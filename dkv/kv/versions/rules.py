@@ -99,7 +99,7 @@ class Rules(msgspec.Struct, frozen=True, array_like=True):
         for other in self.meeting(Subject(prefix, True)):
             raise BadRequest(
                 f"{quoted(prefix)} overlaps the kept prefix {quoted(other)}, and a key can have only one rule. Nothing "
-                "was changed; use that rule, or end it with dkv history off."
+                "was changed; use that rule, or choose another prefix."
             )
         if len(self.by_prefix) >= RULES_MAX:
             raise TooLarge(

@@ -1,6 +1,7 @@
 """What a leader does about kept keys: outdated notes, the quota for versions, and the time in an idle log."""
 
 import asyncio
+from contextlib import nullcontext
 from types import SimpleNamespace as Double
 
 import pytest
@@ -98,7 +99,7 @@ async def test_a_full_history_refuses_only_sets_and_increments_of_kept_keys(insi
     if command.op is not Op.TXN:
         assert sets_kept_key(prepare(noted), KeyValue()) == is_refused
     if is_refused:
-        with pytest.raises(NoSpace, match=r"history purge.*history off"):
+        with pytest.raises(NoSpace, match="history purge"):
             await write(inside, command)
     else:
         await write(inside, command)
@@ -128,6 +129,18 @@ async def test_a_full_store_accepts_renewals_deletes_purges_and_the_end_of_a_rul
     await write(inside, Command(Op.DELETE_PREFIX, names.under("c/")))
     await write(inside, Command(Op.SET, rules.KEY, rules.encode(Rules())))
     assert (inside.replica.machine.versions_count, inside.store.retentions().prefixes) == (0, [])
+
+
+@pytest.mark.parametrize(("used_bytes", "refusal"), [(900, None), (1001, Busy)])
+@pytest.mark.asyncio
+async def test_purged_versions_that_are_still_stored_refuse_no_write_for_good(inside, used_bytes, refusal):
+    await turn_on(inside)
+    quota = inside.store.quota
+    quota.versions.follow(used_bytes, 3000, purged_bytes=5000)
+    quota.follow(used_bytes + 5000, Limit(3000, "n1"))
+    with pytest.raises(refusal) if refusal else nullcontext():
+        await write(inside, SET)
+    await write(inside, OTHER)
 
 
 def test_versions_are_reported_before_their_limit_and_accepted_again_somewhat_below_it():

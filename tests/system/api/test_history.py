@@ -451,7 +451,7 @@ def test_a_full_history_is_reported_early_and_leaves_room_for_other_keys(start: 
             client.keep_history(prefix, DAY)
         client.set("a/x", "1")
         seen = []
-        with pytest.raises(NoSpace, match=r"'c/' has the most versions.*history purge.*history off"):  # noqa: PT012
+        with pytest.raises(NoSpace, match=r"'c/' has the most versions.*history purge c/ --prefix$"):  # noqa: PT012
             for _ in range(VERSIONS_MAX):
                 client.set("c/big", "v" * 50_000)
                 seen += codes()
@@ -477,6 +477,8 @@ def test_deleting_kept_keys_does_not_fill_the_store_for_other_keys(start: Start)
             client.set(key, "v" * 500_000)
         with pytest.raises(NoSpace, match="history purge"):
             client.set("c/0/0", "again")
+        assert client.purge_history("c/", prefix=True) == 5000
+        client.set("c/0/0", "again")
 
 
 def dkv_metrics(node: Process) -> str:

@@ -176,3 +176,8 @@ def test_a_longer_retention_keeps_the_way_back(client, dkv, kept):
     for keep in ("7d", "30d"):
         assert "still expire after" in dkv("history", "on", kept, "--keep", keep).stdout
     assert '"val":"1"' in dkv("export", kept, "--at", newest_time(client, kept)).stdout
+
+
+def test_turning_the_history_off_says_what_that_ends(dkv, kept):
+    assert "ends --at" in dkv("history", "off", kept).stdout
+    assert "is not kept" in dkv("export", kept, "--at", "1s", code=1).stderr
