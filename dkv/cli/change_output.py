@@ -1,14 +1,18 @@
 """Prints the changes of ``dkv history show`` and ``undo``: a heading for each request, and a line for each key."""
 
 import shutil
+from base64 import b64encode
+from bisect import bisect_left
 from collections.abc import Iterator, Sequence
-from itertools import groupby, takewhile
-from operator import attrgetter, eq
+from itertools import groupby
+from operator import attrgetter
 from typing import Final
 
+from msgspec.structs import replace
 lazy from rich.cells import cell_len, set_cell_size
 
 from dkv.cli.commands import PIPE_WIDTH, is_terminal, print_line, visible
+from dkv.client.requests.changes import begins_with
 from dkv.client.undo import Undo, UndoneChange
 from dkv.notation import counted, local_text
 from dkv.protocol.changes import Change, ChangedValue
@@ -26,12 +30,12 @@ CONTEXT_CHARS: Final = 8
 _INDENT: Final = "  "
 _ARROW: Final = " -> "
 _CUT: Final = "..."
+_EXCERPT_LENGTH: Final = PIPE_WIDTH // 2 - 2 * len(_CUT)
 _VALUES_WIDTH_MIN: Final = 2 * (len(_INDENT) + PART_WIDTH_MIN) + len(_ARROW)
 
 
-def print_changes(changes: Sequence[Change], total: int, *, may_shorten: bool) -> None:
-    """Print ``changes``, which are the newest of ``total``. With ``may_shorten``, a terminal gets only a screenful."""
-    for line in lines_of(changes, total, line_width(), is_short=may_shorten and is_terminal()):
+def print_changes(changes: Sequence[Change], total: int, limit: int | None, *, is_short: bool) -> None:
+    for line in lines_of(changes, total, line_width(), is_short=is_short, limit=limit):
         print_line(line)
 
 
@@ -48,11 +52,18 @@ def line_width() -> int:
     return shutil.get_terminal_size().columns if is_terminal() else PIPE_WIDTH
 
 
-def lines_of(changes: Sequence[Change], total: int, width: int, *, is_short: bool) -> Iterator[str]:
-    requests = [list(same) for _, same in groupby(changes, attrgetter("time", "author"))]
+def requests_of(changes: Sequence[Change]) -> list[list[Change]]:
+    return [list(same) for _, same in groupby(changes, attrgetter("time", "author"))]
+
+
+def lines_of(
+    changes: Sequence[Change], total: int, width: int, *, is_short: bool, limit: int | None = None
+) -> Iterator[str]:
+    """List ``changes``, which are whole requests and the newest of ``total``: a screenful, or the first ``limit``."""
+    shown = requests_of(changes[:limit])
     if is_short:
-        requests = requests[:REQUESTS_SHOWN]
-    shown = [request[:KEYS_SHOWN] if is_short else request for request in requests]
+        shown = [request[:KEYS_SHOWN] for request in shown[:REQUESTS_SHOWN]]
+    requests = requests_of(changes)[: len(shown)]
     key_width = _key_width([change for request in shown for change in request], width)
     for request, listed in zip(requests, shown, strict=True):
         yield _fitted(_heading(request), width)
@@ -60,7 +71,7 @@ def lines_of(changes: Sequence[Change], total: int, width: int, *, is_short: boo
             yield _line(change, key_width, width)
         if len(listed) < len(request):
             yield f"{_INDENT}and {counted(len(request) - len(listed), 'more key')}"
-    if older := total - sum(map(len, requests)):
+    if (older := total - sum(map(len, requests))) > 0:
         yield f"and {counted(older, 'older change')}: use --limit {total} to see all"
 
 
@@ -82,21 +93,56 @@ def _line(change: Change | UndoneChange, key_width: int, width: int) -> str:
     key = _fitted_from_end(visible(change.key), key_width)
     start = f"{_INDENT}{key}{' ' * (key_width - _width(key))}  "
     room = max(2 * PART_WIDTH_MIN, width - _width(start) - len(_ARROW))
+    change = narrowed(change)
     old_text = _text(change.old)
     new_text = _text(change.new)
     old = _shown(change.old, old_text, "(none)")
     new = _shown(change.new, new_text, "(deleted)")
-    skipped = _equal_chars(old_text, new_text) - CONTEXT_CHARS
-    if _width(old) + _width(new) > room and skipped > len(_CUT) and old_text != new_text:
+    if hides_difference(change):
+        new = "(too long to compare)"
+    elif _width(old) + _width(new) > room and (skipped := _skipped(old_text, new_text)):
         old = _shown(change.old, _CUT + old_text[skipped:], "")
         new = _shown(change.new, _CUT + new_text[skipped:], "")
     old = _fitted(old, max(room // 2, room - _width(new)))
     return f"{start}{old}{_ARROW}{_fitted(new, room - _width(old))}"
 
 
-def _equal_chars(old: str, new: str) -> int:
-    """The length of the beginning that two texts share."""
-    return sum(1 for _ in takewhile(bool, map(eq, old, new)))
+def hides_difference(change: Change | UndoneChange) -> bool:
+    """Whether only the beginning of the new value is known, and the old value begins with the same."""
+    old = change.old
+    new = change.new
+    return old is not None and new is not None and new.truncated and begins_with(old, new)
+
+
+def narrowed[C: Change | UndoneChange](change: C) -> C:
+    """Reduce values that no line could hold to the part from their first difference on."""
+    old = "" if change.old is None else change.old.value
+    new = "" if change.new is None else change.new.value
+    if len(old) + len(new) <= PIPE_WIDTH or hides_difference(change):
+        return change
+    start = _skipped(old, new)
+    return replace(change, old=_excerpt(change.old, start), new=_excerpt(change.new, start))
+
+
+def _excerpt(content: ChangedValue | None, start: int) -> ChangedValue | None:
+    if content is None:
+        return None
+    value = content.value
+    end = start + _EXCERPT_LENGTH
+    before = _CUT if start else ""
+    after = _CUT if end < len(value) else ""
+    if isinstance(value, str):
+        return replace(content, val=before + value[start:end] + after)
+    return replace(content, val=b64encode(before.encode() + value[start:end] + after.encode()).decode())
+
+
+def _skipped(old: str | bytes, new: str | bytes) -> int:
+    """How much of the beginning to leave out, so that the first difference is in view."""
+    if old == new:
+        return 0
+    equal = bisect_left(range(min(len(old), len(new))), True, key=lambda last: old[: last + 1] != new[: last + 1])
+    skipped = equal - CONTEXT_CHARS
+    return skipped if skipped > len(_CUT) else 0
 
 
 def _text(content: ChangedValue | None) -> str:

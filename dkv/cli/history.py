@@ -7,13 +7,13 @@ import click
 import msgspec
 
 from dkv.cli.change_output import print_changes, print_undo
-from dkv.cli.commands import Options, client_command, complain, print_json, print_line
-from dkv.cli.listings import how_to_keep, read_listing
+from dkv.cli.commands import Options, client_command, complain, is_terminal, print_json, print_line
+from dkv.cli.listings import how_to_keep
 from dkv.cli.moments import Moment
+from dkv.cli.recent_changes import read_recent
 from dkv.client.locking.locks import drive
 from dkv.client.requests import changes
 from dkv.client.requests.arguments import TTL_S_MAX
-from dkv.client.requests.changes import Listing
 from dkv.client.undo import how_to_finish, planning, writing
 from dkv.errors import ClientExit, UnknownOutcome, exit_codes
 from dkv.notation import counted, duration_text, local_text, quoted_list
@@ -58,14 +58,15 @@ def _show(options: Options, key: str, is_prefix: bool, since: datetime | None, l
       dkv history show config/ --prefix --since 2h
       dkv history show config/ --prefix -o json | jq -r '.[].author'
     """
-    listing = Listing(key, is_prefix, since, limit)
+    is_short = limit is None and is_terminal() and not options.json
     with options.bulk_client() as client:
-        last = read_listing(client, listing)
-    found = listing.newest_first()
+        recent = read_recent(client, key, is_prefix, since, limit, is_short=is_short, as_text=not options.json)
+    found = recent.changes
+    last = recent.page
     if options.json:
-        print_json(found)
+        print_json(found[:limit])
     elif found:
-        print_changes(found, listing.total, may_shorten=limit is None)
+        print_changes(found, recent.total, limit, is_short=is_short)
     elif last.rules:
         print_line(f"No change is recorded{'' if since is None else f' since {local_text(since)}'}.")
     if not last.rules:
@@ -74,6 +75,10 @@ def _show(options: Options, key: str, is_prefix: bool, since: datetime | None, l
             raise click.exceptions.Exit(ClientExit.REFUSED)
     elif not options.json:
         _mention_purges(last)
+    if recent.dropped and not options.json:
+        complain(
+            f"Older versions of {quoted_list(recent.dropped)} were dropped, after 100 newer ones or their retention."
+        )
 
 
 def _mention_purges(page: ChangePage) -> None:

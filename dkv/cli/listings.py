@@ -4,19 +4,20 @@ import shlex
 import sys
 from collections.abc import Callable, Iterable
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from typing import Final
 
 import click
 
 from dkv.cli.commands import complain
-from dkv.cli.past import Listed, Past, state_at
+from dkv.cli.past import Listed, Past, place_of, state_at
 from dkv.client.requests.changes import Listing
 from dkv.client.requests.scans import Item
 from dkv.client.session import Row
 from dkv.client.sync import Client
 from dkv.errors import Compacted
 from dkv.notation import counted, local_text, quoted, quoted_list
-from dkv.protocol.changes import ChangePage
+from dkv.protocol.changes import Change, ChangePage
 
 NOTABLE_SHIFT: Final = timedelta(seconds=1)
 """A result that is this much earlier than requested is reported. Concurrent writes cause smaller differences."""
@@ -24,15 +25,17 @@ NOTABLE_SHIFT: Final = timedelta(seconds=1)
 _ERASE_LINE: Final = "\r\x1b[K"
 
 
-def read_listing(client: Client, listing: Listing) -> ChangePage:
-    """Read all pages, and return the last. From the second page on, a terminal shows the progress."""
+def read_listing(
+    client: Client, listing: Listing, prepare: Callable[[ChangePage], ChangePage] | None = None
+) -> ChangePage:
+    """Read all pages through ``prepare``, and return the last. From the second on, a terminal shows the progress."""
     shows_progress = sys.stderr is not None and sys.stderr.isatty()
     pages = 0
     while listing.call is not None:
         if shows_progress and pages:
             click.echo(f"{_ERASE_LINE}{listing.total:,} changes read", err=True, nl=False)
         page = client._run(listing.call)
-        listing.add(page)
+        listing.add(page if prepare is None else prepare(page))
         pages += 1
     if shows_progress and pages > 1:
         click.echo(_ERASE_LINE, err=True, nl=False)
@@ -49,6 +52,11 @@ def read_past(
     past = _read_past(client, prefix, True, at, scan)
     if past.unknown and not keeps_unknown:
         raise _unknown(past, "add --keep-unknown to export these keys as they are now")
+    if client._session.nodes.routes.is_sharded:
+        complain(
+            "The cluster is sharded, so the export has each key's order and whole batches. Only the nodes' clocks "
+            "order separate writes to different groups."
+        )
     _report(past, at)
     return past.items
 
@@ -68,14 +76,29 @@ def read_past_row(client: Client, key: str, at: datetime) -> Row | None:
 
 
 def _read_past(client: Client, key: str, is_prefix: bool, at: datetime, read: Callable[[str], Iterable[Item]]) -> Past:
-    first = _listed(client, key, is_prefix, at, has_values=False)
+    first = _listed(client, key, is_prefix, at)
     snapshot = list(read(key))
-    second = _listed(client, key, is_prefix, at, has_values=True)
-    return state_at(at, datetime.now(UTC), first, snapshot, second)
+    second = _listed(client, key, is_prefix, at)
+    return state_at(at, datetime.now(UTC), first, snapshot, second, partial(_with_values, client, key, is_prefix))
 
 
-def _listed(client: Client, key: str, is_prefix: bool, at: datetime, *, has_values: bool) -> Listed:
-    listing = Listing(key, is_prefix, has_values=has_values)
+def _with_values(client: Client, key: str, is_prefix: bool, changes: list[Change]) -> list[Change]:
+    """Read the values of these changes, and keep no others. Raises ``Compacted``."""
+    if not changes:
+        return []
+    places = set(map(place_of, changes))
+    since = min(each.time for each in changes)
+    listing = Listing(key, is_prefix, since, select=lambda each: place_of(each) in places)
+    read_listing(client, listing)
+    found = listing.newest_first()
+    if lost := places - set(map(place_of, found)):
+        keys = quoted_list(sorted(name for name, _, _ in lost))
+        raise Compacted(f"Versions of {keys} were dropped or purged while they were read. Try again.")
+    return found
+
+
+def _listed(client: Client, key: str, is_prefix: bool, at: datetime) -> Listed:
+    listing = Listing(key, is_prefix, has_values=False)
     last = read_listing(client, listing)
     _check_reach(key, is_prefix, at, last)
     return Listed(listing.newest_first(), last.purges)

@@ -17,7 +17,7 @@ has the whole batch of each change that is in the snapshot.
 
 import math
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime
 from itertools import pairwise
 from operator import attrgetter
@@ -62,39 +62,52 @@ class _Cut(NamedTuple):
     revisions: defaultdict[int, float]
 
 
-def state_at(at: datetime, now: datetime, first: Listed, snapshot: Iterable[Item], second: Listed) -> Past:
-    """Return the keys as they were just before ``at``. Only the ``second`` listing needs values."""
-    settled = set(map(_place, first.changes))
+def state_at(
+    at: datetime,
+    now: datetime,
+    first: Listed,
+    snapshot: Iterable[Item],
+    second: Listed,
+    with_values: Callable[[list[Change]], list[Change]] = list,
+) -> Past:
+    """Return the keys as they were just before ``at``.
+
+    The listings need no values if ``with_values`` adds them to the changes that it is given, at most one of each key.
+    """
+    settled = set(map(place_of, first.changes))
     by_key: dict[str, list[Change]] = defaultdict(list)
-    for change in sorted(second.changes, key=_place):
+    for change in sorted(second.changes, key=place_of):
         by_key[change.key].append(change)
-    cut = _cut([each for each in second.changes if each.time >= at or _place(each) not in settled], at, by_key)
+    cut = _cut([each for each in second.changes if each.time >= at or place_of(each) not in settled], at, by_key)
     purged = [each for each in second.purges if each not in first.purges or _is_after(each, cut)]
     purged_keys = {each.key for each in purged if not each.prefix}
     purged_prefixes = tuple(each.key for each in purged if each.prefix)
     unknown = purged_keys | {f"{prefix}*" for prefix in purged_prefixes}
     items = {item.key: item for item in snapshot}
     undone = 0
+    earliest = []
     for key, chain in by_key.items():
         if key in purged_keys or key.startswith(purged_prefixes):
             continue
         if _lacks_needed_change(chain, cut, settled):
             unknown.add(key)
-        elif later := [each for each in chain if _place(each) in cut.places]:
+        elif later := [each for each in chain if place_of(each) in cut.places]:
             undone += len(later)
-            items.pop(key, None)
-            if (item := _item_before(later[0], now)) is not None:
-                items[key] = item
+            earliest.append(later[0])
+    for change in with_values(earliest):
+        items.pop(change.key, None)
+        if (old := value_before(change, now)) is not None:
+            items[change.key] = Item(change.key, old.value, old.revision, old.ttl)
     return Past([items[key] for key in sorted(items)], sorted(unknown), undone, cut.time)
 
 
-def _place(change: Change) -> _Place:
+def place_of(change: Change) -> _Place:
     return change.key, change.revision, change.number
 
 
 def _cut(waiting: list[Change], at: datetime, by_key: dict[str, list[Change]]) -> _Cut:
     """Find all changes that must be undone together with those in ``waiting``."""
-    following = {_place(each): after for chain in by_key.values() for each, after in pairwise(chain)}
+    following = {place_of(each): after for chain in by_key.values() for each, after in pairwise(chain)}
     by_sequence: dict[int, list[Change]] = defaultdict(list)
     by_time: dict[datetime, list[Change]] = defaultdict(list)
     for change in sorted([each for chain in by_key.values() for each in chain], key=attrgetter("revision")):
@@ -105,7 +118,7 @@ def _cut(waiting: list[Change], at: datetime, by_key: dict[str, list[Change]]) -
     revisions = defaultdict[int, float](lambda: math.inf)
     while waiting:
         change = waiting.pop()
-        place = _place(change)
+        place = place_of(change)
         if place in places:
             continue
         places.add(place)
@@ -131,12 +144,7 @@ def _lacks_needed_change(chain: list[Change], cut: _Cut, settled: set[_Place]) -
         earlier = change.earlier
         if earlier is None or change.number - 1 in numbers:
             continue
-        is_settled = _place(change) in settled or (change.key, earlier.revision, change.number - 1) in settled
+        is_settled = place_of(change) in settled or (change.key, earlier.revision, change.number - 1) in settled
         if earlier.time >= cut.time or earlier.revision >= cut.revisions[change.sequence] or not is_settled:
             return True
     return False
-
-
-def _item_before(change: Change, now: datetime) -> Item | None:
-    old = value_before(change, now)
-    return None if old is None else Item(change.key, old.value, old.revision, old.ttl)

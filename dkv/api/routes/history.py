@@ -101,11 +101,11 @@ class HistoryRoutes:
         rules = await self._rules(exchange)  # After the scan, so that a purge during the scan is noticed.
         self._guard.check_read(exchange, (subject.key,))
         versions = [(names.key_in(name), stored.decode(row.value)) for name, row in page.rows]
-        changes = [_change(key, version, has_values=has_values) for key, version in versions]
+        wanted = [(key, version) for key, version in versions if since is None or _time(version.time_us) >= since]
         now_us = self._wall_us()
         body = ChangePage(
-            changes if since is None else [each for each in changes if each.time >= since],
-            None if page.last is None else _token_after(page.last, versions, subject),
+            [_change(key, version, has_values=has_values) for key, version in wanted],
+            None if page.last is None else _token_after(page.last, versions, subject, since),
             _time(now_us),
             [_rule(prefix, rule, now_us) for prefix, rule in rules.meeting(subject).items()],
             [_purged(each) for each in rules.purges if each.subject.meets(subject)],
@@ -197,17 +197,20 @@ def _keep_ms(exchange: Exchange) -> int:
     return round(keep_ms)
 
 
-def _token_after(last: str, versions: list[tuple[str, Version]], subject: Subject) -> str:
+def _token_after(last: str, versions: list[tuple[str, Version]], subject: Subject, since: datetime | None) -> str:
     """Return the token of the page that follows the row named ``last``.
 
     A write may rename a key's newest version before the next page is read. The token therefore has the version's number
-    instead of its name, so that it is not listed twice. It omits the subject, which would make a URL too long.
+    instead of its name, so that it is not listed twice. It omits the subject, which would make a URL too long. It
+    skips the key's other versions if all of them are from before ``since``.
     """
     key = names.key_in(last)
     number = names.number_in(last)
-    if number is None:
-        is_listed = bool(versions) and versions[-1][0] == key
-        number = versions[-1][1].number if is_listed else names.NUMBER_MAX
+    listed = versions[-1][1] if versions and versions[-1][0] == key else None
+    if listed is not None and since is not None and _time(listed.earlier_us) < since:
+        number = 0
+    elif number is None:
+        number = names.NUMBER_MAX if listed is None else listed.number
     return urlsafe_b64encode(msgspec.msgpack.encode((key.removeprefix(subject.key), number))).decode().rstrip("=")
 
 

@@ -1,13 +1,16 @@
 """How ``dkv history show`` prints changes, and how times are read and written."""
 
+import re
 import time
 from datetime import UTC, datetime, timedelta
 
 import click
 import pytest
+from msgspec.structs import replace
 from rich.cells import cell_len
 
-from dkv.cli.change_output import KEYS_SHOWN, REQUESTS_SHOWN, lines_of
+from dkv.cli.change_output import KEYS_SHOWN, REQUESTS_SHOWN, lines_of, narrowed
+from dkv.cli.commands import PIPE_WIDTH
 from dkv.cli.moments import Moment
 from dkv.client import Change
 from dkv.notation import duration_text, local_text
@@ -61,6 +64,28 @@ def test_long_values_are_shown_where_they_differ():
     start = '{"padding": "' + "x" * 200
     (_, line) = shown(change("c/a", f'{start}", "checkout": true}}', f'{start}", "checkout": false}}'))
     assert line == '  c/a  "...ckout": true}" -> "...ckout": false}"'
+
+
+@pytest.mark.parametrize("kind", [str, str.encode])
+def test_values_of_any_length_are_narrowed_to_their_first_difference(kind):
+    long = change("c/a", *(kind(f"{'x' * 50_000} size: {size} {'y' * 50_000}") for size in (10, 99)))
+    narrow = narrowed(long)
+    assert len(narrow.old.value) + len(narrow.new.value) <= PIPE_WIDTH
+    assert shown(narrow) == shown(long)
+    assert re.fullmatch(r'  c/a  b?"...x size: 10 y+... -> b?"...x size: 99 y+...', shown(long)[1])
+
+
+@pytest.mark.parametrize(("beginning", "end"), [("x" * 1024, "-> (too long to compare)"), ("x" * 999 + "y", 'xy..."')])
+def test_a_truncated_value_is_compared_only_if_its_beginning_differs(beginning, end):
+    truncated = replace(change("c/a", "x" * 2000, ""), new=changed_value(beginning, 2, 0, truncated=True))
+    assert shown(truncated)[1].endswith(end)
+
+
+def test_a_limit_does_not_make_a_part_of_a_request_look_like_all_of_it():
+    changes = [*(change(f"c/{number}", "v", None) for number in range(3)), change("c/a", "1", "2", age_s=1)]
+    heading, _, *rest = lines_of(changes, 4, 80, is_short=False, limit=1)
+    assert heading.endswith("deleted 3 keys")
+    assert rest == ["  and 2 more keys", "and 1 older change: use --limit 4 to see all"]
 
 
 def test_a_terminal_gets_the_newest_changes_and_is_told_how_to_get_the_others():

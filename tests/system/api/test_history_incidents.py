@@ -1,6 +1,7 @@
 """What an admin does with the history after a mistake. The tests share a sharded node, and each has its own prefix."""
 
 import asyncio
+import re
 from collections.abc import Callable, Iterator
 from datetime import timedelta
 from itertools import count
@@ -9,6 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from dkv.client import AsyncClient, Client, Delete, Forbidden, Incr, KeyNotFound, Set, TxnFailed
+from dkv.client.requests.changes import Listing
 from dkv.kv.versions.recording import VERSIONS_MAX
 from tests.system import commands
 from tests.system.kept_data import settle
@@ -181,3 +183,60 @@ def test_a_longer_retention_keeps_the_way_back(client, dkv, kept):
 def test_turning_the_history_off_says_what_that_ends(dkv, kept):
     assert "ends --at" in dkv("history", "off", kept).stdout
     assert "is not kept" in dkv("export", kept, "--at", "1s", code=1).stderr
+
+
+def test_show_compares_whole_values_or_says_that_it_cannot(client, dkv, kept):
+    key = f"{kept}file"
+    for size in (10, 99, 55):
+        client.set(key, f"{LONG * 5}size: {size}")
+
+    def differences() -> list[str]:
+        return dkv("history", "show", key).stdout.splitlines()[1:4:2]
+
+    assert [re.findall(r"size: (\d+)", line) for line in differences()] == [["99", "55"], ["10", "99"]]
+    client.stop_history(kept)
+    client.set(key, f"{LONG * 5}not recorded")
+    assert differences()[0].endswith("-> (too long to compare)")
+
+
+def test_show_says_when_older_versions_were_dropped(client, dkv, kept):
+    client.batch([Incr(f"{kept}busy")] * VERSIONS_MAX)
+    assert dkv("history", "show", kept, "--prefix").stderr == ""
+    client.incr(f"{kept}busy")
+    assert f"Older versions of '{kept}busy' were dropped" in dkv("history", "show", kept, "--prefix").stderr
+    assert dkv("history", "show", kept, "--prefix", "--since", newest_time(client, kept)).stderr == ""
+
+
+@pytest.mark.parametrize("command", ["export", "show", "undo"])
+def test_only_the_values_of_the_versions_that_are_needed_are_fetched(client, dkv, kept, command, monkeypatch):
+    for number in range(3):
+        client.batch([Set(f"{kept}{name}", f"{number}") for name in "abc"])
+    client.set(f"{kept}b", "mistake")
+    words = {
+        "export": ("export", kept, "--at", newest_time(client, kept)),
+        "show": ("history", "show", kept, "--prefix", "--limit", 1),
+        "undo": ("history", "undo", kept, "--prefix"),
+    }[command]
+    fetched = []
+    add = Listing.add
+
+    def noting(listing: Listing, page) -> None:
+        fetched.extend(each.new.value for each in page.changes if each.new)
+        add(listing, page)
+
+    monkeypatch.setattr(Listing, "add", noting)
+    result = dkv(*words)
+    assert fetched == ["mistake"]
+    assert ("The cluster is sharded" in result.stderr) == (command == "export")
+
+
+def test_a_listing_since_a_time_steps_over_each_keys_older_versions(client, kept):
+    client.batch([Incr(f"{kept}{name}") for name in "ab" * 5])
+    client.batch([Incr(f"{kept}{name}") for name in "ab"])
+    listing = Listing(kept, True, client.changes(f"{kept}a")[0].time)
+    listing._query["limit"] = "1"
+    listing.call = listing._page(listing._query)
+    for _ in range(3):
+        if listing.call is not None:
+            listing.add(client._run(listing.call))
+    assert (listing.call, [each.new.value for each in listing.newest_first()]) == (None, ["6", "6"])
