@@ -8,15 +8,16 @@ import msgspec
 
 from dkv.cli.change_output import print_changes, print_undo
 from dkv.cli.commands import Options, client_command, complain, is_terminal, print_json, print_line
-from dkv.cli.listings import how_to_keep
+from dkv.cli.listings import check_not_meant_as_prefix, corrected_command, how_to_keep
 from dkv.cli.moments import Moment
+from dkv.cli.parsing import RemembersOptions
 from dkv.cli.recent_changes import read_recent
 from dkv.client.locking.locks import drive
 from dkv.client.requests import changes
 from dkv.client.requests.arguments import TTL_S_MAX
 from dkv.client.undo import how_to_finish, planning, writing
-from dkv.errors import ClientExit, UnknownOutcome, exit_codes
-from dkv.notation import counted, duration_text, local_text, quoted_list
+from dkv.errors import BadRequest, ClientExit, UnknownOutcome, exit_codes
+from dkv.notation import counted, duration_text, keys_text, local_text, quoted, quoted_list
 from dkv.protocol.changes import ChangePage, HistoryRule, KeptReply
 from dkv.runtime.command_line import CommandsByTask, Time
 
@@ -41,7 +42,12 @@ def history_commands() -> list[click.Command]:
     return [CommandsByTask("history", commands, help=_HELP, epilog=exit_codes("dkv"))]
 
 
-@client_command("show", answers_no=True, timeout_help="The timeout of each page of 1000 changes, with all retries.")
+@client_command(
+    "show",
+    answers_no=True,
+    timeout_help="The timeout of each page of 1000 changes, with all retries.",
+    cls=RemembersOptions,
+)
 @click.argument("key")
 @_prefix_option
 @click.option("--since", type=Moment(), help="Only changes from this time on: an age such as 10m, or ISO 8601.")
@@ -60,6 +66,7 @@ def _show(options: Options, key: str, is_prefix: bool, since: datetime | None, l
     """
     is_short = limit is None and is_terminal() and not options.json
     with options.bulk_client() as client:
+        check_not_meant_as_prefix(client, key, is_prefix, "--prefix")
         recent = read_recent(client, key, is_prefix, since, limit, is_short=is_short, as_text=not options.json)
     found = recent.changes
     last = recent.page
@@ -83,16 +90,12 @@ def _show(options: Options, key: str, is_prefix: bool, since: datetime | None, l
 
 def _mention_purges(page: ChangePage) -> None:
     if len(page.purges) == 1:
-        complain(f"Earlier changes of {_named(page.purges[0].key, page.purges[0].prefix)} were purged.")
+        complain(f"Earlier changes of {keys_text(page.purges[0].key, page.purges[0].prefix)} were purged.")
     elif page.purges:
         complain(f"Earlier changes of {len(page.purges)} keys or prefixes were purged.")
 
 
-def _named(key: str, is_prefix: bool) -> str:
-    return f"{key}*" if is_prefix else key
-
-
-@client_command("undo", timeout_help="The timeout of each request, with all retries.")
+@client_command("undo", timeout_help="The timeout of each request, with all retries.", cls=RemembersOptions)
 @click.argument("key")
 @_prefix_option
 @click.option("--at", type=Moment(), help='The time of the request, exactly as "dkv history show" lists it.')
@@ -110,6 +113,7 @@ def _undo(options: Options, key: str, is_prefix: bool, at: datetime | None, forc
       dkv history undo config/ --prefix --at 2027-01-05T03:12:07.481516+01:00 --dry-run
     """
     with options.bulk_client() as client:
+        check_not_meant_as_prefix(client, key, is_prefix, "--prefix")
         undo = drive(planning(client._session, key, is_prefix, at, force=force), client._ask)
         if undo.expired:
             complain(f"not revived, because the TTL has run out: {quoted_list(undo.expired)}")
@@ -129,10 +133,11 @@ def _undo(options: Options, key: str, is_prefix: bool, at: datetime | None, forc
     print_line(f"dry run: {keys} would be written back" if dry_run else f"ok, {keys} written back")
 
 
-@client_command("on")
+@client_command("on", cls=RemembersOptions)
 @click.argument("prefix")
 @click.option("--keep", required=True, type=Time(1, TTL_S_MAX), help="How long each change is kept, such as 30d.")
-def _on(options: Options, prefix: str, keep: float) -> None:
+@click.option("--force", is_flag=True, help="Accept a PREFIX that ends in *, which is then a part of the keys.")
+def _on(options: Options, prefix: str, keep: float, force: bool) -> None:
     """Record the changes of the keys that begin with PREFIX, or change how long they are kept.
 
     Whoever may read a key can then read its earlier values, also after its deletion. A cluster's first rule raises its
@@ -142,13 +147,18 @@ def _on(options: Options, prefix: str, keep: float) -> None:
     Example:
       dkv history on config/ --keep 30d
     """
+    if prefix.endswith("*") and not force:
+        raise BadRequest(
+            f"* is no wildcard, so only keys that begin with {quoted(prefix)} would be kept. Nothing was changed. Add "
+            f"--force if you mean that, or else run: {corrected_command(prefix.rstrip('*') or 'PREFIX')}"
+        )
     with options.changing() as client:
         before = {rule.prefix: rule for rule in client.history_rules()}.get(prefix)
         kept = client._run(changes.keep(prefix, keep), None, options.change_timeout)
     if options.json:
         print_json(kept)
         return
-    print_line(f"ok, the history of {prefix}* is kept for {duration_text(kept.keep)}, from {_start(kept)} on")
+    print_line(f"ok, the history of {prefix} is kept for {duration_text(kept.keep)}, from {_start(kept)} on")
     for remark in _consequences(kept, before):
         print_line(remark)
 
@@ -175,7 +185,7 @@ def _start(rule: HistoryRule) -> str:
     return "(repeat dkv history on)" if rule.complete_from is None else local_text(rule.complete_from)
 
 
-@client_command("off", answers_no=True)
+@client_command("off", answers_no=True, cls=RemembersOptions)
 @click.argument("prefix")
 def _off(options: Options, prefix: str) -> None:
     """Record no more changes under PREFIX. Exit code 1 if it has no rule.
@@ -188,11 +198,16 @@ def _off(options: Options, prefix: str) -> None:
       dkv history off config/
     """
     with options.changing() as client:
-        if prefix not in [rule.prefix for rule in client.history_rules()]:  # A retried stop would say so too.
-            complain(f"No rule has exactly the prefix {prefix}. Nothing was changed; dkv history rules lists them.")
+        kept = [rule.prefix for rule in client.history_rules()]
+        if prefix not in kept:  # A retried stop would say so too.
+            meant = prefix.removesuffix("*")
+            advice = (
+                f"leave out the *: {corrected_command(meant)}" if meant in kept else "dkv history rules lists them."
+            )
+            complain(f"No rule has exactly the prefix {prefix}. Nothing was changed; {advice}")
             raise click.exceptions.Exit(ClientExit.REFUSED)
         client.stop_history(prefix, timeout=options.change_timeout)
-    options.say(f"ok, changes of {prefix}* are no longer recorded", {"prefix": prefix, "stopped": True})
+    options.say(f"ok, changes under {prefix} are no longer recorded", {"prefix": prefix, "stopped": True})
     if not options.json:
         print_line("This ends --at of dkv get and dkv export for these keys. dkv history show and undo still work.")
         print_line(_what_stays(prefix))
@@ -215,7 +230,7 @@ def _rules(options: Options) -> None:
     options.show(msgspec.to_builtins(rules), rows=lambda _: rows)
 
 
-@client_command("purge")
+@client_command("purge", cls=RemembersOptions)
 @click.argument("key")
 @_prefix_option
 def _purge(options: Options, key: str, is_prefix: bool) -> None:
@@ -230,5 +245,7 @@ def _purge(options: Options, key: str, is_prefix: bool) -> None:
       dkv history purge config/ --prefix
     """
     with options.changing() as client:
+        check_not_meant_as_prefix(client, key, is_prefix, "--prefix")
         count = client.purge_history(key, prefix=is_prefix, timeout=options.change_timeout)
-    options.say(f"ok, purged {counted(count, 'version')} of {_named(key, is_prefix)}", {"purged": count})
+    named = keys_text(key, True) if is_prefix else key
+    options.say(f"ok, purged {counted(count, 'version')} of {named}", {"purged": count})

@@ -3,6 +3,7 @@
 import shlex
 import sys
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Final
@@ -10,13 +11,15 @@ from typing import Final
 import click
 
 from dkv.cli.commands import complain
+from dkv.cli.difference import SEPARATORS
+from dkv.cli.parsing import RemembersOptions
 from dkv.cli.past import Listed, Past, place_of, state_at
 from dkv.client.requests.changes import Listing
 from dkv.client.requests.scans import Item
 from dkv.client.session import Row
 from dkv.client.sync import Client
-from dkv.errors import Compacted
-from dkv.notation import counted, local_text, quoted, quoted_list
+from dkv.errors import BadRequest, Compacted, Forbidden
+from dkv.notation import counted, keys_text, local_text, quoted, quoted_list
 from dkv.protocol.changes import Change, ChangePage
 
 NOTABLE_SHIFT: Final = timedelta(seconds=1)
@@ -50,7 +53,7 @@ def read_past(
     ``scan`` reads a snapshot of the keys with a prefix. The module ``past`` explains the order of the reads.
     """
     past = _read_past(client, prefix, True, at, scan)
-    if past.unknown and not keeps_unknown:
+    if (past.unknown or past.unknown_prefixes) and not keeps_unknown:
         raise _unknown(past, "add --keep-unknown to export these keys as they are now")
     if client._session.nodes.routes.is_sharded:
         complain(
@@ -69,7 +72,7 @@ def read_past_row(client: Client, key: str, at: datetime) -> Row | None:
         return [] if row is None else [Item(key, row.value, row.revision, row.ttl)]
 
     past = _read_past(client, key, False, at, get)
-    if past.unknown:
+    if past.unknown or past.unknown_prefixes:
         raise _unknown(past, "see dkv history show")
     _report(past, at)
     return next((Row(item.value, item.revision, ttl=item.ttl) for item in past.items), None)
@@ -104,9 +107,44 @@ def _listed(client: Client, key: str, is_prefix: bool, at: datetime) -> Listed:
     return Listed(listing.newest_first(), last.purges)
 
 
+def check_not_meant_as_prefix(client: Client, key: str, is_prefix: bool, *flags: str) -> None:
+    """Raise ``BadRequest`` if an argument such as config/ or config/* has no versions, but has some as a prefix.
+
+    ``flags`` are those that make the running command take a prefix.
+    """
+    prefix = key.removesuffix("*")
+    if not prefix or not key.endswith("*" if is_prefix else ("*", *SEPARATORS)):
+        return
+    with suppress(Forbidden):  # The caller may read the key, but not the prefix.
+        if not _has_versions(client, key, is_prefix) and _has_versions(client, prefix, True):
+            reason = "* is no wildcard" if prefix != key else "it was taken as one key"
+            command = corrected_command(prefix, *(() if is_prefix else flags))
+            raise BadRequest(
+                f"{quoted(key)} has no recorded change: {reason}. Nothing was done. For {keys_text(prefix, True)}, "
+                f"run: {command}"
+            )
+
+
+def _has_versions(client: Client, key: str, is_prefix: bool) -> bool:
+    listing = Listing(key, is_prefix, has_values=False)
+    while listing.call is not None and not listing.total:
+        listing.add(client._run(listing.call))
+    return listing.total > 0
+
+
+def corrected_command(argument: str, *flags: str) -> str:
+    """Return the running command with another argument and more flags. Its class must be ``RemembersOptions``."""
+    context = click.get_current_context()
+    path = context.command_path.removeprefix(context.find_root().command_path)
+    options = [*flags, *RemembersOptions.given_options()]
+    words = [*options, "--", argument] if argument.startswith("-") else [argument, *options]
+    return f"dkv{path} {shlex.join(words)}"
+
+
 def how_to_keep(key: str, is_prefix: bool) -> str:
     """Return the message for a key or a prefix whose history is not kept."""
-    folder = key if is_prefix else key[: key.rfind("/") + 1] or key
+    name = key.rstrip("*")
+    folder = name if is_prefix else name[: name.rfind("/") + 1] or name
     command = f"dkv history on {shlex.quote(folder) if folder else 'PREFIX'} --keep 30d"
     return f"The history of {quoted(key)} is not kept. To record it from now on, an admin runs: {command}"
 
@@ -134,14 +172,17 @@ def _check_reach(key: str, is_prefix: bool, at: datetime, page: ChangePage) -> N
 
 
 def _unknown(past: Past, advice: str) -> Compacted:
+    named = [quoted_list(past.unknown)] if past.unknown else []
+    if past.unknown_prefixes:
+        named.append(f"the keys that begin with {quoted_list(past.unknown_prefixes)}")
     return Compacted(
-        f"The past of {quoted_list(past.unknown)} is unknown, after a purge or after too many changes. Choose a later "
-        f"time, or {advice}. If no time works, a node's clock was ahead; purge the history of these keys."
+        f"The past of {' and of '.join(named)} is unknown, after a purge or after too many changes. Choose a "
+        f"later time, or {advice}. If no time works, a node's clock was ahead; purge the history of these keys."
     )
 
 
 def _report(past: Past, at: datetime) -> None:
-    for key in past.unknown:
+    for key in (*past.unknown, *(keys_text(prefix, True) for prefix in past.unknown_prefixes)):
         complain(f"past unknown, exported as it is now: {key}")
     if at > datetime.now(UTC) + NOTABLE_SHIFT:
         complain(f"{local_text(at)} is in the future; check its zone.")

@@ -44,12 +44,13 @@ class Listed(NamedTuple):
 class Past(NamedTuple):
     """The ``items`` as they were just before ``moment``, which is earlier than requested if times were out of order.
 
-    ``unknown`` names the keys whose past is unknown, and purged prefixes with a final ``*``. They are in ``items`` as
-    they are now. ``undone`` is the number of changes that were undone.
+    The past of the keys in ``unknown`` and under ``unknown_prefixes`` is unknown. They are in ``items`` as they are
+    now. ``undone`` is the number of changes that were undone.
     """
 
     items: list[Item]
     unknown: list[str]
+    unknown_prefixes: list[str]
     undone: int
     moment: datetime
 
@@ -82,7 +83,7 @@ def state_at(
     purged = [each for each in second.purges if each not in first.purges or _is_after(each, cut)]
     purged_keys = {each.key for each in purged if not each.prefix}
     purged_prefixes = tuple(each.key for each in purged if each.prefix)
-    unknown = purged_keys | {f"{prefix}*" for prefix in purged_prefixes}
+    unknown = set(purged_keys)
     items = {item.key: item for item in snapshot}
     undone = 0
     earliest = []
@@ -98,7 +99,7 @@ def state_at(
         items.pop(change.key, None)
         if (old := value_before(change, now)) is not None:
             items[change.key] = Item(change.key, old.value, old.revision, old.ttl)
-    return Past([items[key] for key in sorted(items)], sorted(unknown), undone, cut.time)
+    return Past([items[key] for key in sorted(items)], sorted(unknown), sorted(purged_prefixes), undone, cut.time)
 
 
 def place_of(change: Change) -> _Place:

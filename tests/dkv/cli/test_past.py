@@ -53,7 +53,9 @@ class Store:
 
     def past(self, time_s: float, now_s: float = 1000) -> tuple[dict[str, object], list[str]]:
         found = state_at(at(time_s), at(now_s), self.listed(), self.snapshot(), self.listed())
-        return {item.key: item.value for item in found.items}, found.unknown
+        return {item.key: item.value for item in found.items}, found.unknown + [
+            f"{each}*" for each in found.unknown_prefixes
+        ]
 
 
 @pytest.fixture(params=[False, True], ids=["one group", "sharded"])

@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+import shlex
 from collections.abc import Callable, Iterator
 from datetime import timedelta
 from itertools import count
@@ -240,3 +241,35 @@ def test_a_listing_since_a_time_steps_over_each_keys_older_versions(client, kept
         if listing.call is not None:
             listing.add(client._run(listing.call))
     assert (listing.call, [each.new.value for each in listing.newest_first()]) == (None, ["6", "6"])
+
+
+@pytest.mark.parametrize(
+    "typed",
+    [
+        "history show {}",
+        "history show {}*",
+        "history show {}* --prefix",
+        "history undo {} --dry-run",
+        "history purge {}*",
+        "history on {}* --keep 2d",
+        "history off {}*",
+        "export {}* --at 1us",
+    ],
+)
+def test_a_prefix_that_is_given_as_a_key_or_with_a_star_fails_and_the_printed_command_works(client, dkv, kept, typed):
+    client.set(f"{kept}a", "1")
+    words = typed.format(kept).split()
+    error = dkv(*words, code=1).stderr
+    corrected = shlex.split(error[error.index(": dkv ") + 6 :].partition(" [BAD_REQUEST")[0])
+    assert {word.removesuffix("*") for word in words} <= set(corrected)
+    result = commands.dkv(*corrected)
+    assert kept in result.stdout
+    assert "*" not in result.output
+
+
+def test_keys_and_prefixes_may_really_end_in_a_separator_or_a_star(client, dkv, kept):
+    client.batch([Set(kept + end, "1") for end in ("", "*", "a")])
+    for key in (kept, f"{kept}*"):
+        assert f"  {key}  (none)" in dkv("history", "show", key).stdout
+    assert dkv("history", "show", f"{kept}empty/").stdout == "No change is recorded.\n"
+    dkv("history", "on", "star*", "--keep", "1d", "--force")
