@@ -3,9 +3,13 @@
 A part is an *excerpt*: a replica's newest checkpoint and the log entries after it. The excerpt is *pinned* (its file is
 opened and its entries are captured) in one step of the event loop, and fetched afterwards at the pace of the backup's
 reader. The node that takes the backup (module ``take``) requests every excerpt by RPC, including its own.
+
+An excerpt holds no value that was purged from the history of kept keys. Its checkpoint is newer than the last purge,
+and the recent changes that the checkpoint has for watches are blanked. A restore would discard those anyway.
 """
 
 import asyncio
+import logging
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, closing, suppress
 from typing import Final
@@ -14,12 +18,13 @@ import msgspec
 
 from dkv.directory import name_in
 from dkv.errors import Busy, InternalError, NoSpace
+from dkv.kv import blocks, features
 from dkv.kv.sharded.entries import Ownership, TxnId
 from dkv.protocol.backup_format import CHUNK_BYTES, Part
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import GENESIS, CheckpointCorrupt, DiskFull, GroupId, NodeId
 from dkv.raft.host import Host
-from dkv.raft.storage.checkpoint import is_seed
+from dkv.raft.storage.checkpoint import encode_record_head, is_seed
 from dkv.raft.storage.excerpt import Excerpt
 from dkv.sharding.local_group import LocalGroup
 from dkv.sharding.routing import GroupRequest, Routing
@@ -49,6 +54,8 @@ ASK_ANOTHER: Final = "No backup was made; try again, or try another node."
 
 BackupId = tuple[int, int]
 """The id of the process that takes the backup (``Rpc.life``), and the backup's number in that process."""
+
+log = logging.getLogger(__name__)
 
 
 class ReadyExcerpt(GroupRequest, frozen=True):
@@ -170,20 +177,24 @@ class Excerpts:
         replica = local.replica
         machine = local.replica.machine
         space = self._host.space
-        index = request.index or replica.applied_index
+        index = max(request.index or replica.applied_index, machine.purged_index)
         written = replica.status().checkpoint_index
+        has_purged_values = machine.purged_count > 0 or written < machine.purged_index
         # Ask for a checkpoint only if it fits on the disk. Otherwise the node would refuse sets because of a backup.
         has_room = (request.index or space.fits(machine.size_bytes)) and not (replica.state.lacking_bytes or space.full)
         if (excerpt := self._open(local)) is not None:
             excerpt.close()
             state_bytes = machine.size_bytes + ROW_BYTES * machine.count + machine.ids.size_bytes
             is_lean = excerpt.checkpoint_bytes + excerpt.log_bytes <= 2 * state_bytes + SLACK_BYTES
-            if is_lean or written >= index or not has_room:
+            if has_purged_values and not has_room:  # Such a backup is better than none.
+                log.warning("the disk has no room for a checkpoint, so this backup may hold purged values")
+            if not has_room or (not has_purged_values and (is_lean or written >= index)):
                 return replica.me, 0
         elif not has_room:
             raise NoSpace(f"The disk of {self._name} has no room for another checkpoint. {ASK_ANOTHER}")
-        replica.state.want_checkpoint(index)
-        self._host.wake(local.id)
+        if not machine.purged_count:  # Otherwise the checkpoint would still have the rows.
+            replica.state.want_checkpoint(index)
+            self._host.wake(local.id)
         return replica.me, index
 
     async def _pin(self, request: PinExcerpt, deadline: float) -> Pinned:
@@ -262,12 +273,14 @@ class Excerpts:
         The checkpoint's blocks are verified while they are read. Otherwise damaged data would get a valid checksum in
         the backup.
         """
+        keeps_history = self._routing.home.replica.machine.feature_level >= features.KEPT_HISTORY
         try:
             while excerpt.has_blocks:
                 chunk = await asyncio.to_thread(excerpt.read, CHUNK_BYTES)
                 # Checked here, because the thread would have to wait for the GIL after each block.
-                excerpt.check(chunk)
-                yield chunk
+                ended = excerpt.check(chunk)
+                for each in _blanked(ended) if keeps_history else [chunk]:
+                    yield each
         except (CheckpointCorrupt, OSError) as error:
             self._found_damaged(local, checkpoint_index, error)
             raise InternalError(f"{self._name} cannot read its own checkpoint; see its log. {ASK_ANOTHER}") from None
@@ -277,3 +290,10 @@ class Excerpts:
     def _found_damaged(self, local: LocalGroup, index: int, error: Exception) -> None:
         local.replica.state.rewrite_checkpoint(index, error)
         self._host.wake(local.id)
+
+
+def _blanked(ended: list[memoryview]) -> list[bytes]:
+    """Return the records of these blocks without the recent changes, in chunks."""
+    kept = [blocks.without_recent_changes(bytes(block)) for block in ended]
+    data = b"".join([encode_record_head(block) + block for block in kept])
+    return [data[start : start + CHUNK_BYTES] for start in range(0, len(data), CHUNK_BYTES)]

@@ -236,8 +236,8 @@ def _rules(options: Options) -> None:
 def _purge(options: Options, key: str, is_prefix: bool) -> None:
     """Remove the recorded versions of KEY. The key itself stays.
 
-    "dkv export --at" then no longer knows the key's past. Backups, and for a while the nodes' logs, still hold the
-    purged values.
+    "dkv export --at" then no longer knows the key's past. To remove a secret, change it first, and then purge.
+    Earlier backups, and for a while the nodes' own files, still hold the purged values.
 
     \b
     Examples:

@@ -127,6 +127,17 @@ def decode(data: bytes) -> Block:
         raise BadBlocks(f"A block of the snapshot cannot be read: {error}.") from None
 
 
+_NO_CHANGES = encode(HistoryBlock(0, [], [], [], [bytes(2**16)]))[: -(2**16) - 4]
+"""The beginning of a history block without entries, up to the four bytes with the length of its one unused record."""
+
+
+def without_recent_changes(block: bytes) -> bytes:
+    """Replace the changes that a block holds for watches by zeros. The size stays, since a backup announces it."""
+    length = len(block) - len(_NO_CHANGES) - 4
+    is_history = block[:2] == _NO_CHANGES[:2]
+    return _NO_CHANGES + length.to_bytes(4) + bytes(length) if is_history and length >= 0 else block
+
+
 def rows_blocks(parts: Iterable[dict[str, bytes]]) -> Iterator[bytes]:
     """Encode rows as checkpoint blocks.
 

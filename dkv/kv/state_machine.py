@@ -111,6 +111,7 @@ class KeyValue:
         "clock_ms",
         "feature_level",
         "locks",
+        "purged_index",
         "recent_digests",
         "revision",
         "shard",
@@ -140,6 +141,11 @@ class KeyValue:
 
         A hash is saved at each index that is a multiple of ``DIGEST_INTERVAL_ENTRIES``. Checkpoints do not include
         them.
+        """
+        self.purged_index = 0
+        """The index of the last entry that purged versions or removed their rows. Older checkpoints may hold them.
+
+        Checkpoints do not include it, because a node replays the entries after its checkpoint.
         """
         self._freezing = False
         self._set_results = (Result(_OK, 0, False), Result(_OK, 0, True))
@@ -185,6 +191,8 @@ class KeyValue:
         if self.locks.count:
             self.locks.sweep(index, clock_ms, SWEEP_ROWS_MAX)
         if rows.deletions:
+            if self.purged_count:
+                self.purged_index = index
             rows.clear(self.cleared_rows_max)
         rows.merge(MERGE_STEP + len(batch.commands))
         self._set_results = (Result(_OK, self.revision, False), Result(_OK, self.revision, True))
@@ -338,6 +346,8 @@ class KeyValue:
     def _delete_prefix(self, command: Command) -> Result:
         if len(self._rows.deletions) >= DELETIONS_MAX:
             return Result(Code.BUSY, 0, False)
+        if command.key < FIRST_USER_KEY:
+            self.purged_index = self.applied_index
         count = self._rows.delete_prefix(command.key, self.revision, self.clock_ms, self.cleared_rows_max)
         return Result(_OK, self.revision if count else 0, count > 0, count)
 

@@ -47,13 +47,17 @@ class Excerpt:
         assert self._file is not None, "blocks are read from an excerpt that has no file"
         return self._file.read(self._offset, min(size_bytes, self._end - self._offset))
 
-    def check(self, chunk: bytes) -> None:
-        """Verify the chunk that ``read`` returned, and advance past it. Raises ``CheckpointCorrupt``."""
-        self._records.feed(chunk)
+    def check(self, chunk: bytes) -> list[memoryview]:
+        """Verify the chunk that ``read`` returned, advance past it, and return the blocks that end in it.
+
+        Raises ``CheckpointCorrupt``.
+        """
+        blocks = self._records.feed(chunk)
         self._offset += len(chunk)
         is_whole = self._records.count == self.block_count and not self._records.pending_bytes
         if not chunk or not (self.has_blocks or is_whole):
             raise CheckpointCorrupt("its blocks do not match the expected count or size")
+        return blocks
 
     def log(self, size_bytes: int) -> Iterator[bytes]:
         """Yield the entries' records, in chunks of at most ``size_bytes``."""

@@ -6,10 +6,13 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from dkv.backup import parts
-from dkv.backup.parts import Excerpts, FetchExcerpt, KeepExcerpts, PinExcerpt
+from dkv.backup.parts import Excerpts, FetchExcerpt, KeepExcerpts, PinExcerpt, ReadyExcerpt
 from dkv.errors import Busy, SlotMoved
+from dkv.kv.commands import Command, Op, Row
+from dkv.kv.deletions import CLEARED_ROWS_MAX
 from dkv.kv.sharded import entries
 from dkv.kv.state_machine import KeyValue
+from dkv.kv.versions import names
 from dkv.protocol.backup_format import CHUNK_BYTES
 from dkv.raft.contracts import Entry
 from dkv.raft.storage.checkpoint import Records
@@ -28,14 +31,26 @@ def machine():
 
 
 @pytest.fixture
-def ask(machine):
-    local, handlers = Mock(id=1, ownership=entries.Ownership(), store=AsyncMock()), {}
+def host():
+    return Mock(space=Mock(full=False))
+
+
+@pytest.fixture
+def local():
+    return Mock(id=1, ownership=entries.Ownership(), store=AsyncMock())
+
+
+@pytest.fixture
+def ask(machine, local, host):
+    handlers = {}
     local.replica = Mock(machine=machine, applied_index=2)
     local.replica.log.between.return_value = [Entry(COMMAND, 2, 1)]
     local.replica.state.has_bad_checkpoint = False
+    local.replica.state.lacking_bytes = 0
     local.replica.status().checkpoint_index = 0
     routing = Mock(me="n1.0", local={1: local}, hosted=lambda group: local, rpc=Mock(serve=handlers.__setitem__))
-    Excerpts(routing, Mock(), Tasks(pytest.fail))
+    routing.home = local
+    Excerpts(routing, host, Tasks(pytest.fail))
     return lambda request: handlers[type(request)](request, 0.0)
 
 
@@ -75,3 +90,22 @@ async def test_a_new_backup_can_start_once_the_previous_backup_has_expired_or_be
     await ask(PinExcerpt(1, OTHER, None))
     with pytest.raises(Busy, match="no longer"):
         await ask(FetchExcerpt(1, BACKUP, 0))
+
+
+async def test_a_backup_waits_until_purged_rows_are_cleared_away_and_then_wants_a_checkpoint(ask, machine, local):
+    for number in range(CLEARED_ROWS_MAX + 1):
+        machine._rows.adopt(names.newest(names.stem_of(f"c/{number}")), Row(b"", 0, 2**40))
+    assert await ask(ReadyExcerpt(1)) == (local.replica.me, 0)
+    wanted = local.replica.state.want_checkpoint
+    for command in (Command(Op.DELETE_PREFIX, names.under("c/")), Command(Op.CLOCK), Command(Op.CLOCK)):
+        wanted.assert_not_called()
+        apply(machine, command)
+        assert (await ask(ReadyExcerpt(1, 1)))[1] == machine.applied_index
+    wanted.assert_called_once_with(machine.applied_index)
+
+
+async def test_a_node_without_room_for_a_checkpoint_still_serves_a_backup_after_a_purge(ask, machine, host, caplog):
+    apply(machine, Command(Op.DELETE_PREFIX, names.under("c/")))
+    host.space.full = True
+    assert (await ask(ReadyExcerpt(1)))[1] == 0
+    assert "may hold purged values" in caplog.text

@@ -6,7 +6,7 @@ from itertools import product
 
 import pytest
 
-from dkv.kv import counters
+from dkv.kv import blocks, counters, features
 from dkv.kv.batches import size_bytes
 from dkv.kv.commands import Batch, Code, Command, MarkedId, Op, Result, Row, encode_batch, note_of
 from dkv.kv.history import Place
@@ -123,6 +123,20 @@ def test_a_version_has_the_whole_old_value_and_the_beginning_of_the_new_one():
     (_, second), (_, first) = versions(machine)
     assert (first.new, first.is_truncated, first.new_ttl_ms) == ("x" * NEW_LENGTH_MAX, True, 9000)
     assert second == stored.Version(1, 1001, 2, 1000, 1, "ann", 0, False, Row("x" * 5000, 1, 8000), "short", 0, False)
+
+
+@pytest.mark.parametrize("secret", ["", "secret", "secret" * 50_000], ids=len)
+def test_a_checkpoint_without_its_recent_changes_has_the_same_size_and_state_but_no_purged_value(secret):
+    machine = KeyValue()
+    apply(machine, put(features.KEY, str(features.KEPT_HISTORY)))
+    for value in (secret, "other") if secret else ():
+        write(machine, put("c/a", value))
+    apply(machine, delete_prefix(names.stem_of("c/a")))
+    saved = list(machine.freeze())
+    blanked = [blocks.without_recent_changes(block) for block in saved]
+    assert [b"secret" in b"".join(each) for each in (saved, blanked)] == [bool(secret), False]
+    assert [*map(len, blanked)] == [*map(len, saved)]
+    assert KeyValue.load(iter(blanked)).digest() == machine.digest()
 
 
 def test_a_busy_key_displaces_only_its_own_versions():

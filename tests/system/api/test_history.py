@@ -297,6 +297,27 @@ def test_the_first_rule_raises_the_feature_level_and_the_previous_release_follow
     assert "kept" in dkv("history", "show", "c/a", "-n", n2.ready["rest"]).stdout
 
 
+@pytest.mark.parametrize("groups", ["1", "2"])
+def test_neither_a_backup_after_a_purge_nor_its_restored_cluster_holds_the_value(start: Start, groups, tmp_path: Path):
+    secret = "a password"
+    node = start("n1", "--groups", groups)
+    with client_of(node) as client:
+        if groups != "1":
+            settle(client)
+        client.keep_history("c/", DAY)
+        for value in (secret, "other"):
+            client.batch([Set(key, value) for key in KEYS])
+        dkv("backup", tmp_path / "before", "-n", node.ready["rest"])
+        client.purge_history("c/", prefix=True)
+        dkv("backup", tmp_path / "after", "-n", node.ready["rest"])
+    assert [secret.encode() in (tmp_path / name).read_bytes() for name in ("before", "after")] == [True, False]
+    dkv("restore", tmp_path / "after", "--data-dir", tmp_path / "new", "--id", "new")
+    restored = start("new")
+    assert restored.get(KEYS[0]) == "other"
+    restored.end()
+    assert not [path for path in (tmp_path / "new").iterdir() if secret.encode() in path.read_bytes()]
+
+
 def test_a_sharded_cluster_accepts_no_rule_while_a_member_is_silent(start: Start):
     nodes = cluster(start, 3, "--groups", "2")
     with client_of(*nodes) as client:
