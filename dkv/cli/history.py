@@ -17,6 +17,7 @@ from dkv.client.requests import changes
 from dkv.client.requests.arguments import TTL_S_MAX
 from dkv.client.undo import how_to_finish, planning, writing
 from dkv.errors import BadRequest, ClientExit, UnknownOutcome, exit_codes
+from dkv.kv.features import SPARSE_HISTORY
 from dkv.notation import counted, duration_text, keys_text, local_text, quoted, quoted_list
 from dkv.protocol.changes import ChangePage, HistoryRule, KeptReply
 from dkv.runtime.command_line import CommandsByTask, Time
@@ -140,8 +141,8 @@ def _undo(options: Options, key: str, is_prefix: bool, at: datetime | None, forc
 def _on(options: Options, prefix: str, keep: float, force: bool) -> None:
     """Record the changes of the keys that begin with PREFIX, or change how long they are kept.
 
-    Whoever may read a key can then read its earlier values, also after its deletion. A cluster's first rule raises its
-    feature level, so that it cannot be rolled back to dkv 0.18.
+    Whoever may read a key can then read its earlier values, also after its deletion. If all members are up and run
+    dkv 0.20, the command raises the feature level to 9, so that the cluster cannot be rolled back to dkv 0.19.
 
     \b
     Example:
@@ -172,7 +173,14 @@ def _consequences(kept: KeptReply, before: HistoryRule | None) -> list[str]:
     elif kept.keep > before.keep:
         remarks.append(f"The versions that are recorded already still expire after {duration_text(before.keep)}.")
     if kept.raised_feature_level:
-        remarks.append("The cluster is now at feature level 8, and cannot be rolled back to dkv 0.18.")
+        version = "0.19" if kept.feature_level >= SPARSE_HISTORY else "0.18"
+        remarks.append(
+            f"The cluster is now at feature level {kept.feature_level}, and cannot be rolled back to dkv {version}."
+        )
+    if kept.feature_level < SPARSE_HISTORY:
+        remarks.append(
+            "Sets of an unchanged value are recorded too, until you repeat this with all members up and on 0.20."
+        )
     return remarks
 
 

@@ -69,8 +69,8 @@ def size_bytes(command: Command) -> int:
     overhead_bytes: int = COMMAND_OVERHEAD_BYTES
     if not isinstance(id, str):
         if isinstance(id, MarkedId):
-            if id.note is not None:
-                overhead_bytes = overhead_bytes + len(_encode({"n": id.note}))
+            if (note := id.note or id.sparse_note) is not None:
+                overhead_bytes = overhead_bytes + len(_encode({"n": note}))
             id = id.id
             overhead_bytes = overhead_bytes + _MARK_BYTES
         if not isinstance(id, str):

@@ -84,13 +84,20 @@ class Note(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknow
     kept: dict[str, int]
 
 
+class SparseNote(Note, frozen=True):
+    """A note by which a set that changes neither the value nor whether the key expires records nothing.
+
+    It exists from feature level 9 on. The command must say this, because only the home group knows the level.
+    """
+
+
 class MarkedId(
     msgspec.Struct,
     frozen=True,
     gc=False,
     forbid_unknown_fields=True,
     omit_defaults=True,
-    rename={"id": "i", "mark": "m", "note": "n"},
+    rename={"id": "i", "mark": "m", "note": "n", "sparse_note": "s"},
 ):
     """An idempotency id with a *mark*, which is the time at which the client's call began (see ``idempotency``).
 
@@ -99,12 +106,14 @@ class MarkedId(
     reason, the ids of a client's batch use this type even if the client sent no mark. Their mark is then ``NO_MARK``.
 
     It also carries a command's ``note``, which differs between attempts, and so must stay out of the command's
-    fingerprint. If such a command has no idempotency id, ``id`` is "".
+    fingerprint. If such a command has no idempotency id, ``id`` is "". A ``SparseNote`` has a field of its own, so that
+    all other commands are encoded as at level 8.
     """
 
     id: Id
     mark: int
     note: Note | None = None
+    sparse_note: SparseNote | None = None
 
 
 def unmarked(id: Id | MarkedId) -> Id:
@@ -168,13 +177,15 @@ class Command(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unk
 
 
 def note_of(command: Command) -> Note | None:
-    return command.id.note if isinstance(command.id, MarkedId) else None
+    id = command.id
+    return (id.note or id.sparse_note) if isinstance(id, MarkedId) else None
 
 
 def with_note(command: Command, note: Note | None) -> Command:
     """Return the command with this note, or without its note if ``note`` is None."""
     op, key, value, cas, ttl_ms, id = msgspec.structs.astuple(command)
-    marked = MarkedId(id.id, id.mark, note) if isinstance(id, MarkedId) else MarkedId(id, NO_MARK, note)
+    plain, mark = (id.id, id.mark) if isinstance(id, MarkedId) else (id, NO_MARK)
+    marked = MarkedId(plain, mark, None, note) if isinstance(note, SparseNote) else MarkedId(plain, mark, note)
     return Command(op, key, value, cas, ttl_ms, marked if marked.id or note is not None else "")
 
 

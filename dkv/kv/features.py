@@ -22,6 +22,8 @@ has read the row before it.
   never shortens it (``locks``); increments, and sets that keep the time to live. Groups count keys and list folders for
   each other. A node gives the writes that it forwards transient ids (``idempotency``).
 - Level 8: the history of kept keys (``versions``). This level is set only when a prefix is first kept.
+- Level 9: a set that leaves a kept key's value as it is records no version (``SparseNote``). This level is set only
+  when a rule of the history is made or repeated.
 
 Only the home group (group 1) stores the level. A request for another group is checked against home's level, by the node
 that takes it from the client.
@@ -54,6 +56,7 @@ LASTING_GRANTS: Final = 7
 COUNTS_AND_FOLDERS: Final = 7
 TRANSIENT_IDS: Final = 7
 KEPT_HISTORY: Final = 8
+SPARSE_HISTORY: Final = 9
 LATEST: Final = FEATURE_LEVEL
 """The highest feature level that this version of dkv supports. It also supports all lower levels."""
 
@@ -63,7 +66,16 @@ USUAL: Final = TRANSIENT_IDS
 AUTOMATIC: Final = (USUAL, MARKED_CALLS, SCOPED_IDS, JOURNAL, TRANSACTIONS)
 """The levels to which a cluster upgrades by itself, highest first."""
 
-_SPOKEN_SINCE: Final = (((0, 19), 8), ((0, 9), 7), ((0, 8), 6), ((0, 7), 5), ((0, 6), 4), ((0, 5), 3), ((0, 3), 2))
+_SPOKEN_SINCE: Final = (
+    ((0, 20), 9),
+    ((0, 19), 8),
+    ((0, 9), 7),
+    ((0, 8), 6),
+    ((0, 7), 5),
+    ((0, 6), 4),
+    ((0, 5), 3),
+    ((0, 3), 2),
+)
 """Pairs of a dkv version and the feature level that it introduced, newest first.
 
 Nodes announce their version in gossip and when they join, so this table gives the level that each node supports.

@@ -270,8 +270,8 @@ class KeyValue:
         op, key, value, cas, ttl_ms, sent_id = _fields(command)
         mark: int = NO_MARK
         if isinstance(sent_id, MarkedId):
-            if sent_id.note is not None:
-                return self._execute_noted(with_note(command, None), sent_id.note)
+            if (note := sent_id.note or sent_id.sparse_note) is not None:
+                return self._execute_noted(with_note(command, None), note)
             mark = sent_id.mark
             sent_id = sent_id.id
             self._answered.note_mark(mark)
@@ -309,7 +309,7 @@ class KeyValue:
         recorder = recording.Recorder(note, rows, get, self.revision, self.clock_ms, sequence)
         for key, old in before.items():
             new = get(key)
-            if recording.is_change(command.op, old, new):
+            if recording.is_change(command.op, note, old, new):
                 recorder.record(command.op, key, old, new)
         if self.shard is not None and self.shard.migration.moving:
             # A move learns of changed keys from the watches' history, which omits versions.

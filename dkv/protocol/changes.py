@@ -110,9 +110,13 @@ class RulesReply(msgspec.Struct, frozen=True):
 
 
 class KeptReply(HistoryRule, frozen=True):
-    """The rule of a kept prefix. ``raised_feature_level`` says that dkv 0.18 and older can no longer open the data."""
+    """The rule of a kept prefix, and the cluster's ``feature_level``, which a node of 0.19 does not send.
+
+    ``raised_feature_level`` says that the request raised it, so that older versions can no longer open the data.
+    """
 
     raised_feature_level: bool
+    feature_level: int = 8
 
 
 class StoppedReply(msgspec.Struct, frozen=True):

@@ -6,10 +6,11 @@ which completes it.
 """
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from dkv.directory import name_in
-from dkv.errors import Busy, MembershipRefused, Outcome
+from dkv.errors import Busy, MembershipRefused, Outcome, UpgradePending
 from dkv.kv import features
 from dkv.kv.commands import Code, Command, Op
 from dkv.kv.deletions import DELETIONS_MAX
@@ -37,9 +38,10 @@ RaiseLevel = Callable[[int, str, float], Awaitable[bool]]
 
 
 class Kept(NamedTuple):
-    """The result of turning a history on: its rule, and whether the cluster's feature level was raised for it."""
+    """The result of turning a history on: its rule, the cluster's feature level, and whether that was raised."""
 
     rule: Rule
+    feature_level: int
     has_raised_level: bool
 
 
@@ -74,7 +76,7 @@ class HistoryRules:
         if wanted.by_prefix[prefix].since_us is None:
             await self._require_possible_leaders(deadline)
         with steps() as progress:
-            has_raised_level = await self._raise_level(features.KEPT_HISTORY, "History", deadline)
+            has_raised_level = await self._raise_to_newest_level(deadline)
             progress.took_effect("Changes may be recorded already; repeat the request to make the history complete.")
             written = await self._update(lambda old: old.with_retention(prefix, keep_ms), deadline)
             if written.by_prefix[prefix].since_us is None:
@@ -83,7 +85,19 @@ class HistoryRules:
                 written = await self._update(lambda old: _begun(old, prefix, keep_ms, since_us), deadline)
             else:
                 await self._spread(deadline)
-        return Kept(written.by_prefix[prefix], has_raised_level)
+        return Kept(written.by_prefix[prefix], self._home.machine.feature_level, has_raised_level)
+
+    async def _raise_to_newest_level(self, deadline: float) -> bool:
+        """Raise the cluster to the best level for a history that all members support. Return whether it has risen.
+
+        A rule works at either level, so a member that is silent or runs the previous release only postpones the newer.
+        """
+        members = [each.identity for each in self._routing.directory.members()]
+        is_below = self._home.machine.feature_level < features.SPARSE_HISTORY
+        if is_below and not await self._not_caught_up(members, deadline):
+            with suppress(UpgradePending):
+                return await self._raise_level(features.SPARSE_HISTORY, "History", deadline)
+        return await self._raise_level(features.KEPT_HISTORY, "History", deadline)
 
     async def _wait_until_all_record(self, prefix: str, deadline: float) -> None:
         """Wait until every leader knows the rule, and all writes that it has accepted without it have ended.

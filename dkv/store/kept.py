@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from dkv.errors import Busy
+from dkv.kv import features
 from dkv.kv.commands import Command, Op, Row, decode_batch
 from dkv.kv.sharded.entries import prepared_by
 from dkv.kv.state_machine import KeyValue
@@ -51,7 +52,8 @@ class KeptPrefixes:
         system = replica.machine.system
         if system is not self._system:
             self._system = system
-            self.retentions = Retentions([rules.rules_in(system), *self._unapplied.values()])
+            is_sparse = features.level_in(system) >= features.SPARSE_HISTORY
+            self.retentions = Retentions([rules.rules_in(system), *self._unapplied.values()], is_sparse)
 
     def _rules_in_log(self) -> dict[int, Rules]:
         log = self._replica.log

@@ -86,8 +86,8 @@ async def filled_history(stage: Stage, percent: int) -> AsyncIterator[None]:
     async with stage.system.session(stage.system.nodes, PATIENCE_S) as client:
         await client.keep_history("ballast/", 3600)
         with suppress(NoSpace):
-            for _ in range(percent // 2):
-                await client.set("ballast/key", "v" * int(STATE_BYTES_MAX * SHARE / 50))
+            for number in range(percent // 2):
+                await client.set("ballast/key", str(number).ljust(int(STATE_BYTES_MAX * SHARE / 50)))
         yield
         await client.purge_history("ballast/key")
 

@@ -71,6 +71,7 @@ def fill(client: Client) -> None:
     """Something of every kind, on both sides of a checkpoint."""
     for part in ("early", "late"):
         client.set(f"{part}/text", "grün 绿 🟢")
+        client.set(f"{part}/text", "grün 绿 🟢")  # From level 9 on, this records no version.
         client.set(f"{part}/bytes", b"\xff\x00\x01")
         client.set(f"{part}/long", part * 5000)
         client.set(f"{part}/mortal", "for a century", ttl=3_000_000_000)
@@ -187,7 +188,8 @@ def main() -> None:
             client.unlock("revoked early")
             batches = [forgotten_batch(rest), marked_batch(rest, "early batch"), *stamped_writes(rest)]
             for prefix in ("early/", "late/"):
-                client.keep_history(prefix, keep=3_000_000_000)
+                for keep_s in (2_900_000_000, 3_000_000_000):
+                    client.keep_history(prefix, keep_s)
             (fill_groups if is_sharded else fill)(client)
             assert client.purge_history("late/gone/1", prefix=True)
             tokens |= {name: take(client, name) for name in ("late", "revoked late")}

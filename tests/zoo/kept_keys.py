@@ -11,4 +11,11 @@ KEPT_KEYS = (
         faults="kill",
         workload="history",
     ),
+    Mutant(
+        "history-records-equal-sets",
+        "A set of a kept key's own value is recorded: a job that repeats it pushes the real change out of the history.",
+        (edit(recording, "is_change", ("isinstance(note, SparseNote)", "False")),),
+        faults="kill",
+        workload="history",
+    ),
 )

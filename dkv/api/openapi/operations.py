@@ -592,7 +592,7 @@ HISTORY: Final[Mapping[str, OperationDoc]] = {
         required=("prefix", "keep"),
         headers=("X-DKV-Timeout",),
         answer=changes.KeptReply,
-        answered={"first": {**_RULE, "raised_feature_level": True}},
+        answered={"first": {**_RULE, "raised_feature_level": True, "feature_level": 9}},
         errors=(*CHANGE, UpgradePending),
     ),
     "DELETE /v1/history/rules": OperationDoc(

@@ -140,7 +140,8 @@ class HistoryRoutes:
         kept = await self._at_leader(exchange).keep(prefix, keep_ms, deadline)
         _logger.info("the history of %r is kept for %g s, by request of %s", prefix, keep_ms / 1000, exchange.caller())
         rule = _rule(prefix, kept.rule, self._wall_us())
-        return self._envelope.json(exchange, KeptReply(prefix, rule.keep, rule.complete_from, kept.has_raised_level))
+        reply = KeptReply(prefix, rule.keep, rule.complete_from, kept.has_raised_level, kept.feature_level)
+        return self._envelope.json(exchange, reply)
 
     async def _stop(self, exchange: Exchange) -> Response:
         exchange.parse_parameters(STOP_PARAMETERS)

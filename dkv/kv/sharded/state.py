@@ -247,7 +247,8 @@ class Shard:
         if not isinstance(id, MarkedId):
             return command
         plain = replace(command, id=self._answered.note(id))
-        return plain if id.note is None else with_note(plain, id.note)
+        note = note_of(command)
+        return plain if note is None else with_note(plain, note)
 
     def _result_of(self, command: Command, earlier: Result | None, machine: Machine) -> Result:
         """Return a command's result in phase two of a two-phase commit.

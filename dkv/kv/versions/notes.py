@@ -4,7 +4,9 @@ from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from dkv.kv.commands import Command, Note, Op, note_of, with_note
+from msgspec.structs import replace
+
+from dkv.kv.commands import Command, Note, Op, SparseNote, note_of, with_note
 from dkv.kv.properties import KEYED
 from dkv.kv.transactions import commands_in
 from dkv.kv.versions.rules import Rules
@@ -20,12 +22,14 @@ _LAST_CHARACTER: Final = "\U0010ffff"
 class Retentions:
     """The kept prefixes of one or several sets of rules, for fast lookups.
 
-    If the sets disagree about a key, it gets the longest retention.
+    If the sets disagree about a key, it gets the longest retention. ``is_sparse`` selects the kind of note, and may be
+    set only from feature level 9 on.
     """
 
-    __slots__ = ("_keep_ms", "prefixes")
+    __slots__ = ("_is_sparse", "_keep_ms", "prefixes")
 
-    def __init__(self, sets: Iterable[Rules] = ()) -> None:
+    def __init__(self, sets: Iterable[Rules] = (), is_sparse: bool = False) -> None:
+        self._is_sparse = is_sparse
         self.prefixes: list[str] = []
         """The kept prefixes in order. None begins with another."""
         self._keep_ms: dict[str, int] = {}
@@ -66,10 +70,11 @@ class Retentions:
 
     def noted(self, commands: Sequence[Command], author: str, time_us: int) -> list[Command]:
         """Return the commands, with a note on each that may change a kept key."""
+        kind = SparseNote if self._is_sparse else Note
         noted = []
         for command in commands:
             kept = self._kept_by(command)
-            noted.append(with_note(command, Note(author, time_us, kept)) if kept else command)
+            noted.append(with_note(command, kind(author, time_us, kept)) if kept else command)
         return noted
 
     def lacks_note(self, command: Command) -> bool:
@@ -113,4 +118,4 @@ def inheriting(command: Command, note: Note | None) -> Command:
     if note is None or command.op not in _WRITING:
         return command
     keep_ms = retention_ms(note, command.key)
-    return with_note(command, Note(note.author, note.time_us, {OWN_KEY: keep_ms})) if keep_ms else command
+    return with_note(command, replace(note, kept={OWN_KEY: keep_ms})) if keep_ms else command

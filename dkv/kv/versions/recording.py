@@ -10,7 +10,7 @@ from collections.abc import Callable
 from itertools import chain
 from typing import Final
 
-from dkv.kv.commands import Code, Command, Note, Op, Result, Row, utf8_bytes
+from dkv.kv.commands import Code, Command, Note, Op, Result, Row, SparseNote, utf8_bytes
 from dkv.kv.key_order import end_of
 from dkv.kv.rows import Rows
 from dkv.kv.versions import names, stored
@@ -78,10 +78,12 @@ def keys_at_risk(command: Command, note: Note, rows: Rows) -> list[str]:
     return keys
 
 
-def is_change(op: Op, old: Row | None, new: Row | None) -> bool:
+def is_change(op: Op, note: Note, old: Row | None, new: Row | None) -> bool:
     """Whether a command has changed a key. A renewal counts only if the key was permanent."""
     if old is None or new is None:
         return old is not new
+    if isinstance(note, SparseNote):
+        return old.value != new.value or bool(old.expires_ms) != bool(new.expires_ms)
     return not _is_same_write(op, old, new) or (not old.expires_ms and new.expires_ms > 0)
 
 

@@ -2,6 +2,8 @@
 
 Each key has one writer, and each set has a value of its own. So a version can be traced to its batch. A missing
 deletion shows as a gap: the next version's old value, or the key's final value, does not follow from the one before.
+
+A writer may set a key to the value that it has. That is no batch, so a version of it shows as one too many.
 """
 
 from collections import defaultdict
@@ -16,7 +18,7 @@ from dkv_harness.history.records import Check, Validity, declare_check
 
 NAME = declare_check(
     "key history",
-    "each applied write of a kept key has exactly one version, and a key's versions lead to its value without a gap",
+    "each applied change of a kept key has exactly one version, and a key's versions lead to its value without a gap",
 )
 SHOWN_MAX = 8
 

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from itertools import count
 
-from dkv.client import AsyncClient, Delete, DkvError, Outcome, Set, UpgradePending
+from dkv.client import AsyncClient, Delete, DkvError, Get, Outcome, Set, UpgradePending
 from dkv_harness.checker import versions
 from dkv_harness.checker.versions import NAME, Batch
 from dkv_harness.errors import Undecided
@@ -33,6 +33,9 @@ TIMEOUT_S = 5.0
 HEALTHY_TIMEOUT_S = 30.0
 """The timeout before and after the faults."""
 READS_MAX = 5
+SPARSE_LEVEL = 9
+"""The feature level from which a set of a key's own value records no version."""
+REWRITE_SHARE = 0.2
 
 
 class KeptKeys(SideClient):
@@ -43,6 +46,7 @@ class KeptKeys(SideClient):
         self._plan = plan
         self._clock = clock
         self._is_kept = False
+        self._rewrites = False
         self._batches: list[Batch] = []
         self._violations: list[Check] = []
         self._failed_key = PREFIX
@@ -53,6 +57,7 @@ class KeptKeys(SideClient):
         try:
             async with self._system.session(self._system.nodes, HEALTHY_TIMEOUT_S, as_admin=True) as client:
                 await client.keep_history(PREFIX, KEEP_S)
+                self._rewrites = (await client.status())["feature_level"] >= SPARSE_LEVEL
         except UpgradePending:
             return
         except DkvError as error:
@@ -77,6 +82,8 @@ class KeptKeys(SideClient):
                 batch = Batch(values, sent_s=self._clock())
                 self._batches.append(batch)
                 await self._send(client, batch, is_transaction=rng.random() < 0.5)
+                if self._rewrites and rng.random() < REWRITE_SHARE:
+                    await self._rewrite(client, batch)
                 await asyncio.sleep(rng.uniform(0, 2 * PAUSE_S))
 
     async def _send(self, client: AsyncClient, batch: Batch, *, is_transaction: bool) -> None:
@@ -89,6 +96,20 @@ class KeptKeys(SideClient):
             self._errors.judge(error)
         else:
             batch.end = EventType.OK
+
+    async def _rewrite(self, client: AsyncClient, batch: Batch) -> None:
+        """Set the batch's values again, which must add no version. Comparisons keep a late copy from changing a key."""
+        txn = client.txn()
+        for key, value in batch.values.items():
+            if value is not None:
+                txn = txn.compare(key, value=value).then(Set(key, value))
+        if not txn.compares:
+            return
+        try:
+            await txn.otherwise(Get(min(batch.values))).commit()
+        except DkvError as error:
+            self._failed_key = min(batch.values)
+            self._errors.judge(error)
 
     def _report(self, sentence: str) -> None:
         self._violations.append(versions.violation(self._batches, sentence, self._failed_key))

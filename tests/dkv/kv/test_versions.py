@@ -4,6 +4,7 @@ import random
 from collections.abc import Iterator
 from itertools import product
 
+import msgspec
 import pytest
 
 from dkv.kv import blocks, counters, features
@@ -11,7 +12,7 @@ from dkv.kv.batches import size_bytes
 from dkv.kv.commands import Batch, Code, Command, MarkedId, Op, Result, Row, encode_batch, note_of
 from dkv.kv.history import Place
 from dkv.kv.sharded.entries import Branch, Verdict, Vote, VoteKind
-from dkv.kv.sharded.votes import verdict_of
+from dkv.kv.sharded.votes import divide, verdict_of
 from dkv.kv.state_machine import KeyValue
 from dkv.kv.structs import Query
 from dkv.kv.transactions import Compare, CompareTarget, Relation, Transaction, command_of
@@ -25,6 +26,7 @@ from tests.tiers import scaled
 
 KEEP_MS = 60_000
 KEPT = Retentions([Rules({"c/": Rule(KEEP_MS), "d/x": Rule(KEEP_MS)})])
+SPARSE = Retentions([Rules({"c/": Rule(KEEP_MS)})], is_sparse=True)
 ABSENT = Compare("c/a", CompareTarget.REVISION, Relation.EQUAL, 0)
 
 
@@ -84,6 +86,39 @@ def test_each_change_of_a_kept_key_is_recorded_and_the_result_is_the_same_as_wit
     assert list(machine.history.keys_between(0, 9)) == list(plain.history.keys_between(0, 9))
     (noted,) = KEPT.noted([command], "ann", 2**60)
     assert len(encode_batch(Batch(0, [noted]))) - len(encode_batch(Batch(0, []))) <= size_bytes(noted)
+
+
+@pytest.mark.parametrize(
+    ("command", "is_recorded"),
+    [
+        (put("c/a", "1"), False),
+        (put("c/t", "1", ttl_ms=9000), False),
+        (Command(Op.SET, "c/a", "1", id=MarkedId("once", 100)), False),
+        (Command(Op.SET_KEEPING_TTL, "c/t", "1"), False),
+        (Command(Op.INCR, "c/a", counters.encode(0, None, None)), False),
+        (Command(Op.RENEW, "c/t", ttl_ms=9), False),
+        (command_of(Transaction([], [put("c/a", "1")])), False),
+        (put("c/a", "2"), True),
+        (put("c/a", b"1"), True),
+        (put("c/a", "1", ttl_ms=9000), True),
+        (put("c/t", "1"), True),
+        (put("c/new", "1"), True),
+        (Command(Op.RENEW, "c/a", ttl_ms=9), True),
+        (Command(Op.DELETE, "c/a"), True),
+    ],
+)
+def test_at_level_9_only_a_new_value_or_a_gained_or_lost_ttl_is_recorded(command, is_recorded):
+    machine, plain, divided = filled(), filled(), filled()
+    assert write(machine, command, kept=SPARSE) == apply(plain, command)
+    (noted,) = SPARSE.noted([command], "ann", 2**60)
+    apply(divided, *divide([noted], lambda slot: 1, [1])[1].commands())
+    assert machine.versions_count == divided.versions_count == is_recorded
+    assert len(encode_batch(Batch(0, [noted]))) - len(encode_batch(Batch(0, []))) <= size_bytes(noted)
+
+
+def test_below_level_9_a_note_is_encoded_as_the_previous_release_expects():
+    (noted,) = KEPT.noted([put("c/a")], "ann", 7)
+    assert msgspec.to_builtins(noted.id) == {"i": "", "m": -1, "n": ["ann", 7, {"": KEEP_MS}]}
 
 
 @pytest.mark.parametrize("ttls_ms", [(5000, 0), (0, 5000)])

@@ -40,6 +40,16 @@ def prepare(*commands: Command) -> Command:
     return entries.command_of(Prepare(TxnId("n1", 1, 1), [1, 2], Part(then=list(enumerate(commands))), False, []))
 
 
+@pytest.mark.asyncio
+async def test_equal_sets_are_recorded_until_the_cluster_is_at_level_9(inside):
+    await turn_on(inside)
+    counts = []
+    for command in (SET, SET, Command(Op.SET, features.KEY, str(features.SPARSE_HISTORY)), SET):
+        await write(inside, command)
+        counts.append(inside.replica.machine.versions_count)
+    assert counts == [1, 2, 2, 2]
+
+
 @pytest.mark.parametrize("command", [SET, DELETE, prepare(OTHER, DELETE)])
 @pytest.mark.asyncio
 async def test_a_leader_refuses_a_write_that_was_noted_before_the_rule(inside, command):
@@ -175,6 +185,7 @@ def history_rules(inside, confirm) -> HistoryRules:
         return False
 
     routing = Double(home=Double(store=inside.store), table=Double(groups={}), clock=inside.clock, confirm=confirm)
+    routing.directory = Double(members=list)
     sharding = Double(routing=routing, revocation=Double(not_caught_up=nobody), wall_ms=lambda: inside.wall_ms)
     return HistoryRules(sharding, raise_level)
 

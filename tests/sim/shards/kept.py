@@ -60,7 +60,8 @@ class Kept:
                 continue
             changes[change.revision] = (before and before.value, change.value)
             may_have_expired = change.why == "cleared" and before.ends_at is not None
-            if change.moment > self._since and not may_have_expired:
+            is_equal = before is not None and before.value == change.value
+            if change.moment > self._since and not may_have_expired and not is_equal:
                 required.add(change.revision)
         revisions = [each.revision for each in recorded]
         if revisions != sorted(set(revisions)):

@@ -32,7 +32,7 @@ from dkv.client import (
     Undo,
     UndoneChange,
 )
-from dkv.kv.features import KEPT_HISTORY, USUAL
+from dkv.kv.features import KEPT_HISTORY, SPARSE_HISTORY, USUAL
 from dkv.kv.versions.recording import DELETED_KEYS_MAX, VERSIONS_MAX
 from tests.system.commands import answer, dkv
 from tests.system.kept_data import settle
@@ -86,7 +86,8 @@ def test_every_past_state_is_one_of_the_model_through_kills_moves_wrong_clocks_a
         with connect(tokens[author]) as client:
             for step in range(6):
                 first, *others, deleted = rng.sample(KEYS, 4)
-                values = {first: f"{author} {phase} {step}"} | dict.fromkeys(others, author)
+                filler = author if groups == 1 else f"{author}{phase}{step}"  # Only a recorded change orders groups.
+                values = {first: f"{author} {phase} {step}"} | dict.fromkeys(others, filler)
                 if rng.random() < 0.5:
                     values[deleted] = None
                 commands = [Delete(key) if value is None else Set(key, value) for key, value in values.items()]
@@ -126,7 +127,7 @@ def test_every_past_state_is_one_of_the_model_through_kills_moves_wrong_clocks_a
         expected = {key: [] for key in KEYS}
         for _, (author, values) in sorted(batches.items()):
             for key, value in values.items():
-                if value is not None or key in states[-1]:
+                if value != states[-1].get(key):
                     expected[key].insert(0, (author, states[-1].get(key), value))
             states.append({key: value for key, value in (states[-1] | values).items() if value is not None})
         changes = admin.changes("c/", prefix=True)
@@ -285,7 +286,8 @@ def test_the_first_rule_raises_the_feature_level_and_the_previous_release_follow
     dkv("backup", tmp_path / "backup", "-n", n1.ready["rest"])
     assert answer("backup", "--check", tmp_path / "backup")["feature_level"] == USUAL
     n2.end()
-    n2 = released(PREVIOUS, start, tmp_path)("n2", "--groups", groups)
+    start_previous = released(PREVIOUS, start, tmp_path)
+    n2 = start_previous("n2", "--groups", groups)
     for node in (n1, n2):
         eventually(lambda node=node: node.ask("GET", "/status").json["versions"], {"n1": __version__, "n2": PREVIOUS})
         eventually(lambda node=node: set(node.gossip().values()), {"alive"})
@@ -295,6 +297,33 @@ def test_the_first_rule_raises_the_feature_level_and_the_previous_release_follow
     eventually(lambda: [level(n1), level(n2)], [KEPT_HISTORY] * 2)
     n2.put("c/a", "kept")
     assert "kept" in dkv("history", "show", "c/a", "-n", n2.ready["rest"]).stdout
+
+    def versions_after_an_equal_set() -> int:
+        client.batch([Set(key, "kept") for key in ("c/a", *KEYS)])
+        return len(client.changes("c/a"))
+
+    with client_of(n1, n2) as client:
+        assert versions_after_an_equal_set() == 2
+        n1.put("c/a", "mistake")
+        assert "until you repeat this" in dkv("history", "on", "c/", "--keep", "2d", *at).stdout
+        dkv("history", "undo", "c/a", "-n", n2.ready["rest"])
+        assert n2.get("c/a") == "kept"
+    n2.end()
+    n2 = start("n2", "--groups", groups)
+    for node in (n1, n2):
+        eventually(lambda node=node: set(node.ask("GET", "/status").json["versions"].values()), {__version__})
+        eventually(lambda node=node: set(node.gossip().values()), {"alive"})
+    with client_of(n1, n2) as client:
+        assert (versions_after_an_equal_set(), level(n1)) == (5, KEPT_HISTORY)
+        assert (
+            "level 9, and cannot be rolled back to dkv 0.19" in dkv("history", "on", "c/", "--keep", "2d", *at).stdout
+        )
+        eventually(lambda: [level(n1), level(n2)], [SPARSE_HISTORY] * 2)
+        assert versions_after_an_equal_set() == 5
+    n2.end()
+    old = start_previous("n2", "--groups", groups, wait=False)
+    assert old.wait() != 0
+    assert "written by a newer dkv" in old.output()
 
 
 @pytest.mark.parametrize("groups", ["1", "2"])
@@ -473,8 +502,8 @@ def test_a_full_history_is_reported_early_and_leaves_room_for_other_keys(start: 
         client.set("a/x", "1")
         seen = []
         with pytest.raises(NoSpace, match=r"'c/' has the most versions.*history purge c/ --prefix$"):  # noqa: PT012
-            for _ in range(VERSIONS_MAX):
-                client.set("c/big", "v" * 50_000)
+            for number in range(VERSIONS_MAX):
+                client.set("c/big", str(number).ljust(50_000))
                 seen += codes()
         assert seen[:3] == ["history_nearly_full"] * 3
         assert 'dkv_server_trouble{code="history_full"} 1' in dkv_metrics(node)

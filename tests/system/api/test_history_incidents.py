@@ -273,3 +273,14 @@ def test_keys_and_prefixes_may_really_end_in_a_separator_or_a_star(client, dkv, 
         assert f"  {key}  (none)" in dkv("history", "show", key).stdout
     assert dkv("history", "show", f"{kept}empty/").stdout == "No change is recorded.\n"
     dkv("history", "on", "star*", "--keep", "1d", "--force")
+
+
+def test_sets_of_the_same_value_neither_push_a_change_out_nor_block_its_undo(client, kept):
+    keys = [f"{kept}{name}" for name in "abc"]
+    for value in ("on", "off"):
+        client.batch([Set(key, LONG + value) for key in keys])
+    client.batch([Set(keys[0], f"{LONG}off")] * VERSIONS_MAX)
+    client.txn().then(*(Set(key, f"{LONG}off") for key in keys)).commit()
+    assert len(client.changes(kept, prefix=True)) == 6
+    client.undo(kept, prefix=True)
+    assert stored(client, kept) == dict.fromkeys("abc", f"{LONG}on")
