@@ -4,8 +4,8 @@ A part is an *excerpt*: a replica's newest checkpoint and the log entries after 
 opened and its entries are captured) in one step of the event loop, and fetched afterwards at the pace of the backup's
 reader. The node that takes the backup (module ``take``) requests every excerpt by RPC, including its own.
 
-An excerpt holds no value that was purged from the history of kept keys. Its checkpoint is newer than the last purge,
-and the recent changes that the checkpoint has for watches are blanked. A restore would discard those anyway.
+An excerpt holds no value that was purged from the history of kept keys. Its checkpoint is newer than all earlier
+purges, and the recent changes that the checkpoint has for watches are blanked. A restore would discard those anyway.
 """
 
 import asyncio
@@ -55,6 +55,9 @@ ASK_ANOTHER: Final = "No backup was made; try again, or try another node."
 BackupId = tuple[int, int]
 """The id of the process that takes the backup (``Rpc.life``), and the backup's number in that process."""
 
+CLEARING: Final = -1
+"""The answer of a replica that cannot begin its checkpoint yet, because it would have the rows of a purge."""
+
 log = logging.getLogger(__name__)
 
 
@@ -62,8 +65,8 @@ class ReadyExcerpt(GroupRequest, frozen=True):
     """Asks a replica to prepare for a backup, for which it may first have to write a new checkpoint.
 
     The answer is ``(node, index)``. An index of 0 means that the replica is ready. Any other index is that of the
-    checkpoint which is being written. The caller then polls by repeating the request with that ``index``, until the
-    answer is 0.
+    checkpoint which is being written, or ``CLEARING``. The caller then polls by repeating the request with that
+    ``index``, until the answer is 0.
     """
 
     index: int = 0
@@ -177,11 +180,14 @@ class Excerpts:
         replica = local.replica
         machine = local.replica.machine
         space = self._host.space
-        index = max(request.index or replica.applied_index, machine.purged_index)
+        is_writing = request.index > 0
+        index = request.index if is_writing else replica.applied_index
         written = replica.status().checkpoint_index
-        has_purged_values = machine.purged_count > 0 or written < machine.purged_index
+        # Once the checkpoint is chosen, later purges do not count. Otherwise they could delay a backup for ever.
+        is_clearing = not is_writing and machine.purged_count > 0
+        has_purged_values = is_clearing or written < min(index, machine.purged_index)
         # Ask for a checkpoint only if it fits on the disk. Otherwise the node would refuse sets because of a backup.
-        has_room = (request.index or space.fits(machine.size_bytes)) and not (replica.state.lacking_bytes or space.full)
+        has_room = (is_writing or space.fits(machine.size_bytes)) and not (replica.state.lacking_bytes or space.full)
         if (excerpt := self._open(local)) is not None:
             excerpt.close()
             state_bytes = machine.size_bytes + ROW_BYTES * machine.count + machine.ids.size_bytes
@@ -192,9 +198,10 @@ class Excerpts:
                 return replica.me, 0
         elif not has_room:
             raise NoSpace(f"The disk of {self._name} has no room for another checkpoint. {ASK_ANOTHER}")
-        if not machine.purged_count:  # Otherwise the checkpoint would still have the rows.
-            replica.state.want_checkpoint(index)
-            self._host.wake(local.id)
+        if is_clearing:
+            return replica.me, CLEARING
+        replica.state.want_checkpoint(index)
+        self._host.wake(local.id)
         return replica.me, index
 
     async def _pin(self, request: PinExcerpt, deadline: float) -> Pinned:

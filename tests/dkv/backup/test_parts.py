@@ -97,11 +97,26 @@ async def test_a_backup_waits_until_purged_rows_are_cleared_away_and_then_wants_
         machine._rows.adopt(names.newest(names.stem_of(f"c/{number}")), Row(b"", 0, 2**40))
     assert await ask(ReadyExcerpt(1)) == (local.replica.me, 0)
     wanted = local.replica.state.want_checkpoint
+    answers = [0]
     for command in (Command(Op.DELETE_PREFIX, names.under("c/")), Command(Op.CLOCK), Command(Op.CLOCK)):
         wanted.assert_not_called()
         apply(machine, command)
-        assert (await ask(ReadyExcerpt(1, 1)))[1] == machine.applied_index
+        local.replica.applied_index = machine.applied_index
+        answers.append((await ask(ReadyExcerpt(1, answers[-1])))[1])
+    assert answers == [0, parts.CLEARING, parts.CLEARING, machine.applied_index]
     wanted.assert_called_once_with(machine.applied_index)
+
+
+async def test_a_purge_after_a_backup_has_begun_does_not_delay_it(ask, machine, local, monkeypatch):
+    monkeypatch.setattr(Excerpts, "_open", lambda *_: Mock(checkpoint_bytes=0, log_bytes=0))
+    purge = Command(Op.DELETE_PREFIX, names.under("c/"))
+    apply(machine, purge)
+    local.replica.applied_index = machine.applied_index
+    _, index = await ask(ReadyExcerpt(1))
+    apply(machine, purge)
+    assert (await ask(ReadyExcerpt(1, index)))[1] == index > 0
+    local.replica.status().checkpoint_index = index
+    assert (await ask(ReadyExcerpt(1, index)))[1] == 0
 
 
 async def test_a_node_without_room_for_a_checkpoint_still_serves_a_backup_after_a_purge(ask, machine, host, caplog):
