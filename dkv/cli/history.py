@@ -118,6 +118,10 @@ def _undo(options: Options, key: str, is_prefix: bool, at: datetime | None, forc
         undo = drive(planning(client._session, key, is_prefix, at, force=force), client._ask)
         if undo.expired:
             complain(f"not revived, because the TTL has run out: {quoted_list(undo.expired)}")
+        if undo.may_be_partial:
+            complain("The request may have changed more keys: no rule has recorded the whole prefix since its time.")
+        if not (undo.changes or undo.expired):
+            complain("That request changed nothing, or is undone already. To undo an earlier one, give it with --at.")
         if undo.transactions > 1:
             complain(f"The undo is not atomic: it takes {undo.transactions} transactions, and can be interrupted.")
             complain(how_to_finish(undo))

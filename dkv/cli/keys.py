@@ -68,7 +68,8 @@ def _get(options: Options, key: str, level: arguments.ReadLevel, meta: bool, at:
             complain(f"{error.message} [{error.code}]")
             raise click.exceptions.Exit(ClientExit.UNREACHABLE) from None
     if row is None:
-        complain(f"key {quoted(key)} {'has' if at is None else 'had'} no value [KEY_NOT_FOUND]")
+        absence = "has no value" if at is None else "had no value, or one whose TTL has run out since"
+        complain(f"key {quoted(key)} {absence} [KEY_NOT_FOUND]")
         raise click.exceptions.Exit(ClientExit.REFUSED)
     if options.json:
         more = {"created": row.created, "ttl": row.ttl} if meta else {}

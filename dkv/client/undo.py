@@ -17,7 +17,7 @@ import msgspec
 
 from dkv.client.requests import arguments, calls
 from dkv.client.requests.calls import Command, Steps
-from dkv.client.requests.changes import Listing, begins_with, reading_new_value, value_before
+from dkv.client.requests.changes import Listing, begins_with, is_recorded_since, reading_new_value, value_before
 from dkv.client.requests.txn import Delete, Set
 from dkv.client.session import Session
 from dkv.errors import BadArgument, DkvError, KeyNotFound, Outcome, TxnFailed, UnknownOutcome
@@ -50,7 +50,8 @@ class Undo(msgspec.Struct, frozen=True):
     """The ``changes`` that take back the request which ``author`` sent at ``time``.
 
     ``expired`` names the keys that get no value back, because their TTL has run out since. The undo is atomic unless it
-    takes several ``transactions``.
+    takes several ``transactions``. ``may_be_partial`` says that the request may have changed more keys under the
+    prefix, since no rule has recorded all of them from its time on.
     """
 
     time: datetime
@@ -58,6 +59,7 @@ class Undo(msgspec.Struct, frozen=True):
     changes: list[UndoneChange]
     expired: list[str]
     transactions: int
+    may_be_partial: bool = False
 
 
 class KeyState(Enum):
@@ -98,14 +100,18 @@ def planning(session: Session, key: str, is_prefix: bool, at: datetime | None, *
     states = {}
     for name, chain in by_key.items():
         left = yield from reading_new_value(chain[-1], found[name], session.timeout_s)
-        states[name] = state_of(chain[0], left, found[name], page.now)
+        is_newest = listing.newest[name] == chain[-1].number
+        states[name] = state_of(chain[0], left, found[name], page.now, is_newest=is_newest)
     if not force:
         _check(states, lost_versions(time, by_key, outline.unlisted, page))
     before = {name: value_before(chain[0], page.now) for name, chain in by_key.items()}
     written = [name for name, state in states.items() if state is not KeyState.AS_BEFORE]
     changes = [UndoneChange(name, found[name], before[name]) for name in written]
     expired = [name for name, chain in by_key.items() if chain[0].old is not None and before[name] is None]
-    return Undo(time, author, changes, expired, len(list(transactions_of(changes))))
+    may_be_partial = is_prefix and not is_recorded_since(key, time, page.rules)
+    if may_be_partial and at is None and not force and any(each.old is not None for each in changes):
+        raise _not_known_as_newest(key, time)
+    return Undo(time, author, changes, expired, len(list(transactions_of(changes))), may_be_partial)
 
 
 def _outline(key: str, is_prefix: bool, at: object) -> Listing:
@@ -126,6 +132,16 @@ def _no_request(key: str, is_prefix: bool, at: datetime | None) -> KeyNotFound:
     )
 
 
+def _not_known_as_newest(prefix: str, time: datetime) -> TxnFailed:
+    """The caller may mean a later request that was not recorded, and would then lose values of other keys."""
+    error = TxnFailed(
+        f"Not all changes of {keys_text(prefix, True)} are recorded, so the newest request may be missing. Nothing "
+        f"was changed. To undo the newest recorded one, add --at {local_text(time)}"
+    )
+    error.details["key"] = prefix
+    return error
+
+
 def reading_values(session: Session, keys: Sequence[str]) -> Steps[dict[str, ChangedValue | None]]:
     """Read what each key holds now."""
     values: dict[str, ChangedValue | None] = dict.fromkeys(keys)
@@ -141,8 +157,13 @@ def reading_values(session: Session, keys: Sequence[str]) -> Steps[dict[str, Cha
     return values
 
 
-def state_of(first: Change, left: ChangedValue | None, found: ChangedValue | None, now: datetime) -> KeyState:
-    """Judge a key that holds ``found``. The request began with the change ``first``, and ``left`` that value."""
+def state_of(
+    first: Change, left: ChangedValue | None, found: ChangedValue | None, now: datetime, *, is_newest: bool
+) -> KeyState:
+    """Judge a key that holds ``found``. The request began with the change ``first``, and ``left`` that value.
+
+    ``is_newest`` says that no later change of the key is recorded.
+    """
     before = value_before(first, now)
     if _is_same(first.old, left) or _is_same(before, found):
         return KeyState.AS_BEFORE
@@ -154,7 +175,7 @@ def state_of(first: Change, left: ChangedValue | None, found: ChangedValue | Non
         return KeyState.CHANGED
     if found is None:
         has_expired = left.ttl is not None and left.ttl <= (now - first.time).total_seconds()
-        return KeyState.AS_LEFT if has_expired else KeyState.CHANGED
+        return KeyState.AS_LEFT if has_expired and is_newest else KeyState.CHANGED
     return KeyState.UNKNOWN if left.truncated and begins_with(found, left) else KeyState.CHANGED
 
 

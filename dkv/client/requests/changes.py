@@ -57,12 +57,15 @@ class Listing:
         self.total = 0
         self.unlisted: dict[str, datetime] = {}
         """The keys that had changes before their oldest listed one, each with the latest time among those."""
+        self.newest: dict[str, int] = {}
+        """The number of each key's newest change."""
         self.call: Call[ChangePage] | None = self._page(self._query)
 
     def add(self, page: ChangePage) -> None:
         self.total += len(page.changes)
         self._changes += filter(self._select, page.changes)
         for change in page.changes:
+            self.newest.setdefault(change.key, change.number)
             if change.earlier is None:
                 self.unlisted.pop(change.key, None)
             else:
@@ -114,6 +117,12 @@ def begins_with(whole: ChangedValue, beginning: ChangedValue) -> bool:
     return whole.value[: len(beginning.value)] == beginning.value
 
 
+def is_recorded_since(key: str, time: datetime, rules: Sequence[HistoryRule]) -> bool:
+    """Whether one rule has recorded all changes of the key, or under it as a prefix, from ``time`` on."""
+    starts = [rule.complete_from for rule in rules if key.startswith(rule.prefix)]
+    return any(start is not None and start <= time for start in starts)
+
+
 def new_value(change: Change, later: ChangedValue | None, rules: Sequence[HistoryRule]) -> ChangedValue | None:
     """Return the change's new value, which stays truncated unless ``later`` is known to be the whole of it.
 
@@ -123,8 +132,7 @@ def new_value(change: Change, later: ChangedValue | None, rules: Sequence[Histor
     new = change.new
     if new is None or not new.truncated or later is None or not begins_with(later, new):
         return new
-    starts = [rule.complete_from for rule in rules if change.key.startswith(rule.prefix)]
-    is_whole = later.revision == new.revision or any(start is not None and start <= change.time for start in starts)
+    is_whole = later.revision == new.revision or is_recorded_since(change.key, change.time, rules)
     return replace(new, val=later.val, truncated=False) if is_whole else new
 
 

@@ -59,7 +59,12 @@ def change(old: ChangedValue | None, new: ChangedValue | None, key: str = "c/a")
     ],
 )
 def test_a_key_is_written_back_only_if_it_is_as_the_request_left_it(old, left, found, state):
-    assert state_of(change(old, left), left, found, TIME + 10 * SECOND) is KeyState[state]
+    assert state_of(change(old, left), left, found, TIME + 10 * SECOND, is_newest=True) is KeyState[state]
+
+
+def test_an_absent_key_with_later_changes_was_deleted_and_has_not_expired():
+    left = expiring(B, 1)
+    assert state_of(change(A, left), left, None, TIME + 10 * SECOND, is_newest=False) is KeyState.CHANGED
 
 
 @pytest.mark.parametrize(

@@ -156,6 +156,31 @@ def test_an_undo_refuses_a_request_that_has_lost_some_of_its_versions(client, ke
     assert [each.key for each in client.undo(kept, prefix=True, at=time, force=True).changes] == [f"{kept}quiet"]
 
 
+def test_after_off_an_undo_of_a_prefix_overwrites_nothing_unless_it_is_given_the_time(client, dkv, kept):
+    client.batch([Set(f"{kept}old/{name}", "1") for name in "ab"])
+    client.delete_prefix(f"{kept}old/")
+    client.set(f"{kept}precious", "1")
+    client.stop_history(kept)
+    client.purge_history(f"{kept}old/b")
+    assert "may have changed more keys" in dkv("history", "undo", f"{kept}old/", "--prefix").stderr
+    assert "undone already" in dkv("history", "undo", f"{kept}old/", "--prefix").stderr
+    advice = dkv("history", "undo", kept, "--prefix", code=1).stderr
+    assert stored(client, kept) == {"old/a": "1", "precious": "1"}
+    dkv("history", "undo", kept, "--prefix", *re.search(r"--at \S+", advice)[0].split())
+    assert stored(client, kept) == {"old/a": "1"}
+
+
+def test_an_undo_does_not_take_a_later_deletion_for_an_expiry(client, kept):
+    key = f"{kept}a"
+    client.set(key, "permanent")
+    client.set(key, "temporary", ttl=0.001)
+    time = client.changes(key)[0].time
+    client.set(key, "later")
+    client.delete(key)
+    with pytest.raises(TxnFailed, match="changed after that request"):
+        client.undo(key, at=time)
+
+
 def test_an_undo_needs_only_the_rights_to_read_and_write_its_keys(node, client, kept):
     client.batch([Set(f"{kept}own/a", "1"), Set(f"{kept}other", "1")])
     token = client.create_token("ann", read=kept, write=f"{kept}own/")
