@@ -131,7 +131,8 @@ def test_the_advice_after_sys_exit_is_something_that_a_locustfile_can_write(one_
 
 def test_a_url_in_bytes_names_the_request_that_is_open_at_the_end(one_node, tmp_path):
     users = HTTP.replace("/livez", "/v1/wait/nothing?revision=0")
-    code, told = locust(one_node, tmp_path, users, "-t1s", "--dkv-out=run")
+    users += "    def on_start(self):\n        gevent.spawn_later(1, self.environment.runner.quit)\n"
+    code, told = locust(one_node, tmp_path, users, "--dkv-out=run")
     assert "TypeError" not in told
     assert "verdict: " in told, (code, told)
     assert any(name.startswith("/v1/wait/nothing") for name in recording.read(tmp_path / "run").results[0].names)
