@@ -86,7 +86,7 @@ MUTANTS = (
            KeyValue._execute_noted, "self.shard.migration.note(recorder.changed)", "pass", "single",
            keeps_history=True),
     Mutant(Rule.DURABLE, "a transaction over several groups loses its note",
-           Shard._without_mark, "if id.note is None", "if True", "transaction", keeps_history=True),
+           Shard._without_mark, "if note is None", "if True", "transaction", keeps_history=True),
     Mutant(Rule.DURABLE, "only home's log is flushed",
            Storage.commit, "self.disks.values()", f"[self.disks[{HOME}]]"),
     Mutant(Rule.FRESH, "revisions are not lifted when slots arrive",
