@@ -19,6 +19,7 @@ pytest finds the plugin by its ``pytest11`` entry point. A failure's message say
 from __future__ import annotations
 
 import itertools
+import os
 import shlex
 from collections.abc import Generator, Iterator
 from contextlib import ExitStack
@@ -41,6 +42,7 @@ class MakeCluster(Protocol):
     - ``faults``: the fault families and kinds, as for ``dkv-harness chaos``. They are injected from the start, for at
       most ``time_s`` seconds. With "none" there are only the faults that the test injects itself.
     - ``system``: a store other than dkv, given by its name or its adapter class.
+    - ``setup``: a set-up file, whose keys the other arguments override. Without one or ``n``, there are five nodes.
     - ``more``: groups, replicas, zones, tls, tokens, production, round_trip_s, flush_s, cpu, fuse, writeback_s,
       network, node_command, port_offset, and force, which allows more nodes than this machine can be expected to hold.
     """
@@ -48,9 +50,10 @@ class MakeCluster(Protocol):
     @overload
     def __call__(
         self,
-        n: int = 5,
+        n: int | None = None,
         *,
         system: Literal["dkv"] = "dkv",
+        setup: str | os.PathLike[str] | None = None,
         faults: str = "none",
         seed: int = 0,
         time_s: float = 30.0,
@@ -60,9 +63,10 @@ class MakeCluster(Protocol):
     @overload
     def __call__(
         self,
-        n: int = 5,
+        n: int | None = None,
         *,
         system: str | type[Adapter],
+        setup: str | os.PathLike[str] | None = None,
         faults: str = "none",
         seed: int = 0,
         time_s: float = 30.0,
@@ -85,6 +89,20 @@ def dkv_cluster_factory(tmp_path_factory: pytest.TempPathFactory, pytestconfig: 
     yield from _clusters(tmp_path_factory.mktemp("dkv"), "pytest", pytestconfig)
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
+    """Fail a test during which a service of its set-up file has crashed, even if the test asks for no verdict."""
+    try:
+        yield
+    finally:
+        for cluster in item.config.stash.get(_CLUSTERS, []) if _has_fixture(item) else ():
+            cluster.check_services()
+
+
+def _has_fixture(item: pytest.Item) -> bool:
+    return not {"dkv_cluster", "dkv_cluster_factory"}.isdisjoint(getattr(item, "fixturenames", ()))
+
+
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> Generator[None, Any]:
     """Add each cluster's faults and logs to the report of a failed test, unless the test's exception already shows
@@ -92,8 +110,7 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
     """
     report = (yield).get_result()
     clusters = item.config.stash.get(_CLUSTERS, [])
-    has_fixture = {"dkv_cluster", "dkv_cluster_factory"} & set(getattr(item, "fixturenames", ()))
-    if has_fixture and report.failed and call.excinfo and hasattr(report.longrepr, "addsection"):
+    if _has_fixture(item) and report.failed and call.excinfo and hasattr(report.longrepr, "addsection"):
         for cluster in clusters:
             if call.excinfo.value is not cluster.history.failure:
                 report.longrepr.addsection("dkv cluster", cluster.describe())
@@ -102,15 +119,15 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
 
 
 def _clusters(directory: Path, again: str, config: pytest.Config) -> Iterator[MakeCluster]:
-    from dkv_harness.fixtures.cluster import (  # Imported late, because most tests never ask for a cluster.
-        ForeignCluster,
-        PytestCluster,
-    )
+    # Imported late, because most tests never ask for a cluster.
+    from dkv_harness.cluster import setup_file
+    from dkv_harness.fixtures.cluster import ForeignCluster, PytestCluster
 
     numbers = itertools.count(1)
 
-    def make(n: int = 5, *, faults: str = "none", seed: int = 0, time_s: float = 30.0, **more: Any) -> Any:
-        kind = PytestCluster if more.get("system", "dkv") == "dkv" else ForeignCluster
+    def make(n: int | None = None, *, faults: str = "none", seed: int = 0, time_s: float = 30.0, **more: Any) -> Any:
+        setup = more["setup"] = setup_file.read(more.get("setup"))
+        kind = PytestCluster if more.get("system", setup.options.get("system", "dkv")) == "dkv" else ForeignCluster
         path = directory / f"cluster-{next(numbers)}"
         trial = kind(path, n, faults=faults, seed=seed, time_s=time_s, again=f"{again}  # seed {seed}", **more)
         made.callback(trial.stop)

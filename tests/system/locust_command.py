@@ -35,6 +35,7 @@ def init(environment, **_):
 """
 """A second locustfile, which ends the run when all users are there and something has become true."""
 SHOP = Path(__file__).parents[2] / "harness" / "docs" / "shop"
+SHOP_COMMAND = (sys.executable, "-m", "flask", "--app", str(SHOP / "app.py"), "run", "--port")
 
 
 def clean(**more: str) -> dict[str, str]:

@@ -14,7 +14,7 @@ from pathlib import Path
 import dkv
 from dkv_harness.chaos.origin import relative_names
 from dkv_harness.cluster.configuration.rundir import RunDir
-from dkv_harness.cluster.startup import words_of
+from dkv_harness.cluster.configuration.spec import words_of
 from dkv_harness.experiment.files import CLUSTER, MANIFEST
 from dkv_harness.systems.adapter import Adapter
 

@@ -6,9 +6,9 @@ import shlex
 import shutil
 import socket
 import subprocess
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from dataclasses import replace
+from dataclasses import asdict, replace
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
@@ -18,15 +18,16 @@ from click.core import ParameterSource
 
 from dkv.notation import counted
 from dkv.protocol.addresses import machine_names
-from dkv_harness.cli.options import node_options
+from dkv_harness.cli.options import node_options, setup_option
 from dkv_harness.cli.verb import verb
-from dkv_harness.cluster import acts, foreground, startup
+from dkv_harness.cluster import acts, foreground, provisioning, setup_file, startup
 from dkv_harness.cluster.access import security
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.configuration import layout, ports, rundir
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.configuration.spec import DKV, OF_DKV, ClusterSpec
 from dkv_harness.cluster.operator import GRACE_S
+from dkv_harness.cluster.setup_file import SetupFile
 from dkv_harness.cluster.startup import PreparedCluster, Serving
 from dkv_harness.cluster.verbs import moves
 from dkv_harness.cluster.views.view import View
@@ -39,6 +40,7 @@ lazy from dkv_harness.systems.supervised import adapted_cluster
 @verb("up", "5 --detach")
 @click.argument("count", type=click.IntRange(1), required=False)
 @click.option("-d", "--detach", is_flag=True, help="Run in the background: return once the cluster serves.")
+@setup_option
 @click.option(
     "--system",
     metavar="NAME",
@@ -89,34 +91,74 @@ lazy from dkv_harness.systems.supervised import adapted_cluster
     is_flag=True,
     help="Start the nodes even if this machine seems to have too few CPUs or too little memory for them.",
 )
-def up(view: View, run_dir: RunDir, count: int | None, detach: bool, force: bool, **options: Any) -> None:
-    """Start a cluster of COUNT nodes, by default 3. A stopped cluster in the run directory resumes from its data."""
+def up(view: View, run_dir: RunDir, detach: bool, force: bool, setup_name: str | None, **options: Any) -> None:
+    """Start a cluster of COUNT nodes, by default 3. A stopped cluster in the run directory resumes from its data.
+
+    \b
+    A file for --setup has the options' names as keys, and a table for each service:
+      nodes = 5
+      round-trip = "1ms"
+      import = "seed.jsonl"
+      [services.shop]
+      command = "uvicorn app:app --port $PORT"
+      ready = "/healthz"
+    """
     began = linux.process_began()  # Times are reported as the user sees them, including the interpreter's start.
+    setup = setup_file.read(setup_name)
+    asked = {**setup.options, **_given(options)}
     run_dir.forget_failed_start()
-    if count is not None and not force and run_dir.load() is None:
-        startup.check_room(count)
-    system = _system_for(run_dir, options["system"])
-    sharding = layout.parse(options["groups"], options["replicas"], options["zones"])
-    spec = ClusterSpec.of({**options, "system": system, "nodes": count, "layout": sharding})
+    if "nodes" in asked and not force and run_dir.load() is None:
+        startup.check_room(asked["nodes"])
+    system = _system_for(run_dir, asked.get("system"))
+    sharding = layout.Layout(asked.get("groups"), asked.get("replicas"), asked.get("zones", ()))
+    spec = setup.spec({**asked, "system": system, "layout": sharding})
     if system != DKV:
-        _up_adapted(view, run_dir, spec, detach=detach)
+        _up_adapted(view, run_dir, spec, asked, detach=detach)
         return
     with run_dir.ignored_by_git_if_new():
         plan = startup.prepare(run_dir, spec)
-    not_done = startup.passed_over(plan, spec.port_offset, options["fault_ports"])
+    not_done = startup.passed_over(plan, spec.port_offset, asked.get("fault_ports"))
+    if not plan.resumed:
+        provisioning.note_new(run_dir, setup)
     names = machine_names(socket.gethostname())
     supervisor = startup.launch(run_dir, plan.held, attached=not detach, allowed_hosts=names)
     cluster = Cluster(run_dir, random.Random(), lambda _: None)
     try:
         with view.progress() as cluster.say, _recording_restart(run_dir, plan):
             serving, dropped = cluster.dropping_removed(lambda _: startup.wait_serving(cluster, supervisor, began))
+        with view.progress() as cluster.say:
+            provided = _provide(cluster, setup)
+        if setup.services:
+            serving = replace(serving, survey=cluster.survey(detailed=True))
         plan = replace(plan, roster=run_dir.load() or plan.roster)
-        _present(view, run_dir, plan, serving, detach, [*dropped, *not_done])
+        _present(view, run_dir, plan, serving, detach, [*dropped, *provided, *not_done])
     except HarnessError, OSError, KeyboardInterrupt:
         startup.give_up(supervisor, GRACE_S)
         raise
     if not detach:
         _stay(view, cluster, supervisor, serving.survey)
+
+
+def _given(options: dict[str, Any]) -> dict[str, Any]:
+    """Return the options that the command line gives, as ``ClusterSpec.of`` takes them. Raises UsageError."""
+    sharding = layout.parse(options["groups"], options["replicas"], options["zones"])
+    source_of = click.get_current_context().get_parameter_source
+    given = {name: value for name, value in options.items() if source_of(name) is not ParameterSource.DEFAULT}
+    given |= {name: value for name, value in asdict(sharding).items() if name in given}
+    if "count" in given:
+        given["nodes"] = given.pop("count")
+    return given
+
+
+def _provide(cluster: Cluster, setup: SetupFile) -> list[str]:
+    """Import the set-up file's data if the cluster still lacks them, and start its services. Return messages."""
+    run_dir = cluster.run_dir
+    if setup.path is None and run_dir.logged_services:
+        return [f"services start only with --setup, so these do not run: {', '.join(run_dir.logged_services)}"]
+    if setup.import_file is None or run_dir.pending_import.exists():
+        return provisioning.provide(cluster, setup)
+    skipped = f"{setup.import_file.name} is imported only into a new cluster, which `dkv-harness clean` prepares"
+    return [skipped, *provisioning.start_services(cluster, setup)]
 
 
 def _recording_restart(run_dir: RunDir, plan: PreparedCluster) -> AbstractContextManager[None]:
@@ -139,13 +181,9 @@ def _system_for(run_dir: RunDir, asked: str | None) -> str:
     return known.system
 
 
-def _up_adapted(view: View, run_dir: RunDir, spec: ClusterSpec, *, detach: bool) -> None:
-    context = click.get_current_context()
-    for option in context.command.params:
-        if (
-            option.name in (*OF_DKV, "fault_ports")
-            and context.get_parameter_source(option.name) is ParameterSource.COMMANDLINE
-        ):
+def _up_adapted(view: View, run_dir: RunDir, spec: ClusterSpec, asked: Collection[str], *, detach: bool) -> None:
+    for option in click.get_current_context().command.params:
+        if option.name in (*OF_DKV, "fault_ports") and option.name in asked:
             raise UsageError(f"{'/'.join(option.opts + option.secondary_opts)} is for dkv, not for {spec.system}")
     with run_dir.ignored_by_git_if_new():
         plan = adapted_cluster.prepare(run_dir, spec)
@@ -204,7 +242,7 @@ def _present(
     if plan.roster.offset:  # The default addresses would reach another cluster, or none.
         sentences.append("the nodes are not at the usual addresses; for your programs, and for `dkv` in other folders:")
         sentences.append(f"export DKV_NODES={','.join(node.rest for node in plan.roster.nodes)}")
-    if exports := security.exports(run_dir, plan.roster):
+    if exports := security.exports(run_dir):
         sentences += ["the nodes require credentials; for your programs, and for `dkv` in other folders:", *exports]
     times: dict[str, Any] = {
         "first_write_s": serving.first_write_s,
@@ -248,7 +286,7 @@ def down(view: View, run_dir: RunDir) -> None:
         say("stopping all nodes")
         killed = startup.end(run_dir, GRACE_S)
     sentences = [f"stopped all nodes; the data stays in {run_dir.path}"]
-    view.done(sentences + [f"{name} did not stop within {GRACE_S:g} s and was killed" for name in killed])
+    view.done(sentences + [f"{name} did not stop in time and was killed" for name in killed])
 
 
 @verb("clean")

@@ -7,7 +7,7 @@ import click
 
 from dkv.errors import exit_codes
 from dkv.runtime.command_line import output_option
-from dkv_harness.cli.options import Tolerance, port_offset_option, production_option
+from dkv_harness.cli.options import Tolerance, port_offset_option, production_option, setup_option
 from dkv_harness.errors import Refused, how_to_install
 from dkv_harness.exits import ended, wants_json
 lazy from dkv_harness.measure import commands
@@ -21,6 +21,7 @@ lazy from dkv_harness.measure import commands
     help="The option to vary and its values, such as nodes=3,5,7. NAME is any option below, from --nodes to "
     "--node-command. With a second --vary, the plots get one line for each of its values.",
 )
+@setup_option
 @click.option("--nodes", metavar="N", help="The size of the cluster. [default: 3]")
 @click.option("--groups", metavar="N|per-node|auto", help="The number of Raft groups that share the keys. [default: 1]")
 @click.option(
@@ -76,6 +77,7 @@ def measure(
     context: click.Context,
     /,
     vary: tuple[str, ...],
+    setup_name: str | None,
     production: bool,
     no_limit: bool,
     tolerance: float | None,
@@ -99,6 +101,7 @@ def measure(
     Examples:
       dkv-harness measure --vary nodes=3,5,7 --cpu 0.15 -- --dkv-require 'p99<250ms'
       dkv-harness measure --vary rate=500,1000,2000 --vary flush=0,5ms
+      dkv-harness measure --setup testbed.toml --vary nodes=3,5 -- -f locustfile.py
       dkv-harness measure --vary users=1,8,64
       dkv-harness measure --vary production=no,yes --round-trip 1ms --flush 2ms
       dkv-harness measure --vary round-trip=0,1ms,10ms -- --dkv-events 'kill leader'
@@ -117,6 +120,7 @@ def measure(
         return commands.measure(
             vary=vary,
             fixed=fixed,
+            setup_name=setup_name,
             words=words,
             rounds=rounds,
             out=out,

@@ -211,9 +211,7 @@ def app(view: View, run_dir: RunDir, name: str) -> None:
       eval "$(dkv-harness app web)"
     """
     addresses = applications.addresses(run_dir, name)
-    roster = run_dir.load()
-    assert roster is not None, "a cluster runs without a roster"
-    exports = [f"export DKV_NODES={','.join(addresses.values())}", *security.exports(run_dir, roster)]
+    exports = [f"export DKV_NODES={','.join(addresses.values())}", *security.exports(run_dir)]
     view.done(exports, application=name, addresses=addresses)
 
 

@@ -17,6 +17,14 @@ port_offset_option = click.option(
     help="A number to add to all ports of the cluster, as in `dkv-harness up`.",
 )
 
+setup_option = click.option(
+    "--setup",
+    "setup_name",
+    metavar="FILE",
+    help="A TOML file with the cluster's options, data to import, and your own services to start. A flag overrides "
+    "its key. The file runs commands.",
+)
+
 
 class Delay(click.types.FloatParamType):
     """The click type of a simulated network round-trip time or disk flush time. The value is in seconds."""

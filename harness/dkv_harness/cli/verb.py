@@ -26,6 +26,7 @@ from dkv_harness.errors import HarnessError, Refused, in_words
 lazy from dkv_harness.systems.supervised.adapted_cluster import AdaptedCluster
 
 SELECTOR = f"SELECTOR: names (n1 or n1,n2), or {', '.join(ROLES)}, or leader:3 for the leader of group 3."
+OF_SERVICES = "It may also name services of `up --setup`, which no role selects."
 
 OF_ANY_SYSTEM = frozenset(
     {"up", "down", "clean", "status", "top", "ui", "logs", "kill", "stop", "start", "restart", "pause", "resume"}
@@ -44,7 +45,8 @@ def _help(name: str, body: Body, example: str) -> str:
         paragraphs.insert(0, definition.help)
     usage = definition.usage if definition else ""
     if "selector" in inspect.signature(body).parameters or "SELECTOR" in " ".join([*paragraphs, usage]):
-        paragraphs.append(SELECTOR)
+        takes_services = definition is None or definition.takes_services
+        paragraphs.append(f"{SELECTOR} {OF_SERVICES}" if takes_services else SELECTOR)
     if definition:
         paragraphs += [f"`{other}` is the same command." for other in definition.other_names]
     return "\n\n".join([*filter(None, paragraphs), f"\b\nExample:\n  dkv-harness {name} {example}".rstrip()])

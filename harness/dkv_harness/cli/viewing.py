@@ -10,7 +10,7 @@ from dkv.notation import counted
 from dkv_harness.cli.verb import adapted_cluster_in, cluster_in, verb
 from dkv_harness.cluster.configuration import rundir
 from dkv_harness.cluster.configuration.rundir import RunDir
-from dkv_harness.cluster.selectors import ROLES, groups_named, select
+from dkv_harness.cluster.selectors import ROLES, groups_named, select, split_services
 from dkv_harness.cluster.verbs import partitions
 from dkv_harness.cluster.views import view as view_module
 from dkv_harness.cluster.views.view import View
@@ -74,15 +74,16 @@ def ui(view: View, run_dir: RunDir, port: int, bind: str) -> None:
     help="How many of the last lines to show.",
 )
 def show_logs(view: View, run_dir: RunDir, selector: str, follow: bool, lines: int) -> None:
-    """Print the last lines of nodes' logs, also of dead nodes."""
+    """Print the last lines of the logs of nodes or services, also of dead ones."""
     roster = run_dir.load()
     if roster is None:
         raise Refused(f"there is no cluster in {run_dir.path}")
-    if {*selector.split(",")} & {*ROLES} - {"all"} or groups_named(selector):  # Roles need a running cluster.
+    names, of_nodes = split_services(selector, run_dir.logged_services)
+    if {*of_nodes.split(",")} & {*ROLES} - {"all"} or groups_named(of_nodes):  # Roles need a running cluster.
         cluster = cluster_in(run_dir)
-        names = [member.name for member in cluster.choose(selector, lambda _: True, cluster.survey_for(selector))]
-    else:
-        names = select(selector, roster.names, None, random.Random())
+        names += [member.name for member in cluster.choose(of_nodes, lambda _: True, cluster.survey_for(of_nodes))]
+    elif of_nodes or not names:
+        names += select(of_nodes, roster.names, None, random.Random())
 
     def emit(name: str, line: str) -> bool:
         if view.as_json:

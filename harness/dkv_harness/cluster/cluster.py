@@ -15,7 +15,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import closing, suppress
 
 from dkv.slots import HOME
-from dkv_harness.cluster.access import observe, removed_nodes, security
+from dkv_harness.cluster.access import observe, removed_nodes, security, services
 from dkv_harness.cluster.access.exchange import Credentials, KeptConnections, get_all
 from dkv_harness.cluster.access.fault_ports import FAULT_S
 from dkv_harness.cluster.access.links import Broken
@@ -32,9 +32,10 @@ from dkv_harness.cluster.selectors import (
     groups_named,
     rolling_order,
     select_together,
+    split_services,
 )
 from dkv_harness.cluster.supervision.control import ask
-from dkv_harness.errors import HarnessError, NodeDied, Refused, Undecided
+from dkv_harness.errors import HarnessError, NodeDied, Refused, Undecided, UsageError
 from dkv_harness.interfaces import Ability
 from dkv_harness.runtime.awake_clock import AwakeDeadline
 from dkv_harness.survey.catch_up_deadline import CatchUpDeadline
@@ -137,6 +138,23 @@ class Cluster:
             raise
         return [survey.member(name) for name in names]
 
+    def choose_processes(
+        self,
+        selector: str,
+        able: Callable[[Member], bool],
+        survey: Survey,
+        if_none: str = "",
+        preferred: Sequence[Collection[str]] = (),
+    ) -> list[Member]:
+        """Like ``choose``, but the selector may also name services. Those come last, and no role selects one."""
+        by_name = {service.name: service for service in survey.services}
+        names, of_nodes = split_services(selector, by_name)
+        try:
+            nodes = self.choose(of_nodes, able, survey, if_none, preferred) if of_nodes or not names else []
+        except UsageError as error:
+            raise UsageError(f"{error}; the services are {', '.join(by_name)}" if by_name else str(error)) from None
+        return [*nodes, *(by_name[name] for name in names)]
+
     def choose_one(self, term: str, survey: Survey, *, avoids_leader: bool = False) -> Member:
         """Return the single node that the selector ``term`` selects, or raise Refused.
 
@@ -196,14 +214,14 @@ class Cluster:
     def resume(self, selector: str) -> list[str]:
         """Let the selected nodes continue, with SIGCONT."""
         survey = self._survey_for_idle(selector)
-        chosen = self.choose(selector, lambda member: member.state is State.PAUSED, survey, "no node is paused")
+        chosen = self.choose_processes(selector, lambda each: each.state is State.PAUSED, survey, "no node is paused")
         self.operator.signal(_names(chosen), signal.SIGCONT)
         return [_resumed(member) for member in chosen]
 
     def stop(self, selector: str) -> list[str]:
         """Send SIGTERM to the selected nodes, and wait until their processes have ended."""
         survey = self._survey_for_signal(selector)
-        chosen = self.choose(selector, lambda member: member.pid is not None, survey, "no node is running")
+        chosen = self.choose_processes(selector, lambda member: member.pid is not None, survey, "no node is running")
         self.say(f"stopping {', '.join(_names(chosen))}")
         killed = self.operator.stop(_names(chosen))
         return [_stopped(member, member.name in killed) for member in chosen]
@@ -214,16 +232,36 @@ class Cluster:
         if_none = "all nodes are already running"
         if survey.paused:
             if_none = f"no node is stopped, but {with_verb(survey.paused)} paused: run `dkv-harness resume all`"
-        chosen = self.choose(selector, lambda member: member.pid is None, survey, if_none)
+        elif stopped := [service.name for service in survey.services if service.pid is None]:
+            if_none += f", and no role selects a service: run `dkv-harness start {','.join(stopped)}`"
+        chosen = self.choose_processes(selector, lambda member: member.pid is None, survey, if_none)
         if running := [member.name for member in chosen if member.pid is not None]:
             raise Refused(f"{with_verb(running)} already running")
-        return self.start_named(_names(chosen))
+        return self._start_chosen(chosen, survey)
 
     def restart(self, selector: str) -> list[str]:
         """Stop the selected nodes together, and start them again. Nodes that do not run are only started."""
-        chosen = self.choose(selector, lambda _: True, self.survey_for(selector))
+        survey = self.survey_for(selector)
+        chosen = self.choose_processes(selector, lambda _: True, survey)
         stopped = self.stop(",".join(running)) if (running := _names(m for m in chosen if m.pid is not None)) else []
-        return stopped + self.start_named(_names(chosen))
+        return stopped + self._start_chosen(chosen, survey)
+
+    def _start_chosen(self, chosen: Sequence[Member], survey: Survey) -> list[str]:
+        """Start the nodes before the services, which may need them to become ready."""
+        nodes = _names(member for member in chosen if member not in survey.services)
+        others = _names(member for member in chosen if member in survey.services)
+        started = self.start_named(nodes) if nodes else []
+        return started + (self.start_services(others) if others else [])
+
+    def start_services(self, names: Sequence[str]) -> list[str]:
+        """Start these services, and wait until they are ready. Raises HarnessError with the end of a service's log."""
+        began_s = time.monotonic()
+        self.say(f"waiting until {with_verb(names)} ready")
+        self.operator.start(names)
+        services.wait_ready(self.run_dir, names, self.cancelled)
+        elapsed_s = time.monotonic() - began_s
+        urls = services.urls(self.run_dir)
+        return [f"started {name} at {urls[name]}, ready after {elapsed_s:.1f} s" for name in names]
 
     def restart_in_turn(self, selector: str = "all") -> list[str]:
         """Restart the selected nodes one at a time. Each is ready again before the next one stops."""
@@ -383,7 +421,7 @@ class Cluster:
 
     def _choose_living(self, selector: str, able: Callable[[Member], bool]) -> list[Member]:
         survey = self._survey_for_signal(selector)
-        chosen = self.choose(selector, able, survey, "no node is running", [survey.running])
+        chosen = self.choose_processes(selector, able, survey, "no node is running", [survey.running])
         if gone := [member.name for member in chosen if member.pid is None]:
             raise Refused(f"{with_verb(gone)} not running: nothing was done")
         return chosen

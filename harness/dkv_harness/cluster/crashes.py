@@ -85,6 +85,8 @@ class Life:
     asked: str = "start"
     ended_s: float = 0.0
     """The wall-clock time of the exit."""
+    is_service: bool = False
+    """Whether the process is a user's service. It has crashed whenever it ends unasked, and its log is not judged."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,7 +110,7 @@ def lives(supervisor_log: str) -> list[Life]:
         event = _document(line)
         if event is not None and event.get("event") == "ended" and "log_end" in event:
             facts = event["node"], event["log_start"], event["log_end"], event["exit_code"], str(event["asked"])
-            found.append(Life(*facts, ended_s=event.get("ts", 0.0)))
+            found.append(Life(*facts, ended_s=event.get("ts", 0.0), is_service=event.get("is_service", False)))
     return found
 
 
@@ -120,6 +122,7 @@ class Crash(NamedTuple):
     how: str
     log_end: int | None = None
     """The size of the node's log at the crash."""
+    is_service: bool = False
 
 
 def since(supervisor_log: str, from_s: float, exits: Exits) -> list[Crash]:
@@ -128,7 +131,8 @@ def since(supervisor_log: str, from_s: float, exits: Exits) -> list[Crash]:
     It assumes that no fault was injected that allows a node to exit by itself.
     """
     ended = [life for life in lives(supervisor_log) if life.ended_s >= from_s]
-    return [Crash(life.node, life.ended_s, how, life.end) for life in ended if (how := _ending(life, set(), exits))]
+    endings = ((life, _ending(life, set(), exits)) for life in ended)
+    return [Crash(life.node, life.ended_s, how, life.end, life.is_service) for life, how in endings if how]
 
 
 def with_the_living(over: Sequence[Life], nodes: Iterable[str]) -> list[Life]:
@@ -147,6 +151,10 @@ def sentences(life: Life, log: bytes, armed: Sequence[Armed], sign: Sign, exits:
     There is one message if the process exited unexpectedly, and one for the first log line in which ``sign`` finds a
     problem.
     """
+    if life.is_service:
+        if (ending := _ending(life, set(), exits)) is not None:
+            yield f"{life.node} {ending}"
+        return
     by = {arm.by for arm in armed if arm.node == life.node and _covers(life, arm.at)}
     had_no_room = "full" in by and life.exit_code == NodeExit.REFUSED and NO_ROOM in log[life.start : life.end]
     may_end = DISK_ERRORS in by or is_damaged(life, armed)
@@ -179,6 +187,8 @@ def _covers(life: Life, at: int) -> bool:
 
 
 def _ending(life: Life, by: set[str], exits: Exits) -> str | None:
+    if life.is_service:
+        return f"ended {describe_exit(life.exit_code)} by itself" if life.asked == "start" else None
     if life.exit_code is None or life.exit_code in exits.usual or life.asked == "kill":
         return None
     if life.asked == "stop":

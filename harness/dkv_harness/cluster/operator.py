@@ -27,7 +27,7 @@ from dkv_harness.cluster.access.observe import state_of
 from dkv_harness.cluster.acts import Act
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.floods.flood import Flood
-from dkv_harness.cluster.supervision.control import ANSWER_S, ask
+from dkv_harness.cluster.supervision.control import ANSWER_S, ask, services_in
 from dkv_harness.errors import HarnessError, Refused
 from dkv_harness.interfaces import Ability, Link
 from dkv_harness.runtime.awake_clock import AwakeDeadline
@@ -323,7 +323,8 @@ class Operator:
                 self.throttle([name], shares[name])
 
     def _in_state(self, state: State) -> set[str]:
-        return {node["name"] for node in self._nodes() if state_of(node) is state}
+        facts = ask(self._run_dir, "state")
+        return {each["name"] for each in (*facts["nodes"], *services_in(facts)) if state_of(each) is state}
 
     def throttled(self) -> dict[str, float]:
         """Return the share of the time for which each throttled node runs."""

@@ -40,6 +40,13 @@ def asks_for_all(selector: str) -> bool:
     return "all" in _terms(selector)
 
 
+def split_services(selector: str, services: Collection[str]) -> tuple[list[str], str]:
+    """Return the services that a selector names, and the rest of the selector."""
+    terms = _terms(selector)
+    named = [name for name in services if name in terms]
+    return named, ",".join(term for term in terms if term not in services) if named else selector
+
+
 def rolling_order(selector: str, names: Sequence[str], leader: str | None) -> list[str]:
     """Return the order in which ``roll`` restarts the selected nodes.
 

@@ -4,7 +4,6 @@ The steps are ``prepare``, ``launch`` and ``wait_serving``. ``give_up`` and ``en
 """
 
 import os
-import shlex
 import shutil
 import signal
 import subprocess
@@ -22,12 +21,12 @@ from dkv_harness.cluster.configuration import conditions, node_flags, ports, ros
 from dkv_harness.cluster.configuration.ports import Held
 from dkv_harness.cluster.configuration.roster import Places, Roster
 from dkv_harness.cluster.configuration.rundir import RunDir
-from dkv_harness.cluster.configuration.spec import DKV, ClusterSpec
+from dkv_harness.cluster.configuration.spec import DKV, ClusterSpec, words_of
 from dkv_harness.cluster.file_damage import damage_log
 from dkv_harness.cluster.processes.process import module_command
 from dkv_harness.cluster.supervision.control import ask
 from dkv_harness.cluster.verbs import moves
-from dkv_harness.errors import Refused, Undecided, UsageError
+from dkv_harness.errors import Refused, Undecided
 from dkv_harness.runtime import linux
 from dkv_harness.runtime.awake_clock import AwakeDeadline
 from dkv_harness.survey.catch_up_deadline import CatchUpDeadline
@@ -173,17 +172,6 @@ def check_room(count: int) -> None:
 def room(processors: int, free_bytes: int) -> int:
     """Return how many nodes a machine with this many CPUs and this much free memory can run, but at least 1."""
     return max(1, min(processors * NODES_PER_PROCESSOR, free_bytes // NODE_BYTES))
-
-
-def words_of(node_command: str) -> tuple[str, ...]:
-    """Split a command as a shell would. Raises UsageError if it is empty or has an unclosed quote."""
-    try:
-        words = tuple(shlex.split(node_command))
-    except ValueError as error:
-        raise UsageError(f"--node-command cannot be understood ({error}): {node_command}") from error
-    if not words:
-        raise UsageError("--node-command is empty: expected a command such as 'dkv serve'")
-    return words
 
 
 def passed_over(plan: PreparedCluster, port_offset: int, fault_ports: bool | None) -> list[str]:

@@ -4,7 +4,7 @@ import shlex
 from collections.abc import Mapping
 from pathlib import Path
 
-from dkv_harness.cluster.startup import words_of
+from dkv_harness.cluster.configuration.spec import words_of
 from dkv_harness.faults.plan.plan import HISTORY_CHANGES, Plan
 
 CONFIGURATION = "dkv.toml"

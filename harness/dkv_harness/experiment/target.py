@@ -15,8 +15,8 @@ from typing import Any, cast
 from dkv_harness.checker.leases import Leases
 from dkv_harness.checker.promises.ladder import ISOLATIONS, Promise
 from dkv_harness.cluster.configuration.rundir import RunDir
-from dkv_harness.cluster.configuration.spec import DKV, ClusterSpec
-from dkv_harness.cluster.startup import NODE_COMMAND, words_of
+from dkv_harness.cluster.configuration.spec import DKV, ClusterSpec, words_of
+from dkv_harness.cluster.startup import NODE_COMMAND
 from dkv_harness.errors import UsageError
 from dkv_harness.experiment.files import RunFiles, new_manifest
 from dkv_harness.experiment.means import clocks_of

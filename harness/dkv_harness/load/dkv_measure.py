@@ -1,7 +1,7 @@
 """A locustfile without users, which ``dkv-harness measure`` passes to Locust after all other locustfiles.
 
-It adds dkv's flags, and two hidden flags for ``measure``. ``--dkv-describe`` reports which options the user has set,
-and ``--dkv-unset`` resets options to their defaults.
+It adds dkv's flags, and three hidden flags for ``measure``. ``--dkv-describe`` reports which options the user has set,
+``--dkv-unset`` resets options to their defaults, and ``--dkv-own-pace`` keeps a rate from an application's users.
 
 ``measure`` cannot parse the options itself. Only Locust's parser knows every abbreviation, configuration file and
 environment variable, and the flags that a locustfile adds.
@@ -71,6 +71,7 @@ def _describe(parser: Any, words: list[str], path: Path, locustfiles: str) -> No
 
 def _extend(parser: Any) -> None:
     parser.add_argument("--dkv-unset", action=_Unset, help=argparse.SUPPRESS, include_in_web_ui=False)
+    parser.add_argument("--dkv-own-pace", action="store_true", help=argparse.SUPPRESS, include_in_web_ui=False)
     if DESCRIBE in sys.argv:  # The user's words stand before it, and the locustfiles at the end.
         place = sys.argv.index(DESCRIBE)
         _describe(parser, sys.argv[1:place], Path(sys.argv[place + 1]), sys.argv[-1])

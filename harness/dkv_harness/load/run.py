@@ -24,7 +24,7 @@ from dkv_harness.load.patches.raised import DEFECT, RAISED
 from dkv_harness.load.roles.coordinating import LocalRun, MasterRun
 from dkv_harness.load.roles.run_state import Run
 from dkv_harness.load.roles.sending import SendingRun, SingleRun, WorkerRun
-from dkv_harness.load.roles.workers import end_forked_workers_at_exit, hear_briefings
+from dkv_harness.load.roles.workers import end_forked_workers_at_exit, hear_briefings, is_briefed_on_application
 from dkv_harness.runtime.masking import masked
 
 events: Any = locust.events
@@ -84,12 +84,20 @@ def run_of(environment: Environment) -> SendingRun:
 
 def _give_host(user: Any) -> None:
     environment = user.environment
-    if getattr(user, "host", "") is not None:
+    if not hasattr(user, "host"):
         return
-    if environment in _without_runner and speaks_http(type(user)):
+    runs_alone = environment in _without_runner and user.host is None and speaks_http(type(user))
+    # A worker that joins a running test spawns its users before ``init``.
+    runner = getattr(environment, "runner", None)
+    if runs_alone or (isinstance(runner, WorkerRunner) and is_briefed_on_application(runner)):
         run_of(environment)
     if isinstance(run := getattr(environment, "dkv", None), Run):
         run.cluster.give_host(user)
+
+
+def _pace(user: Any) -> None:
+    if isinstance(run := getattr(user.environment, "dkv", None), SendingRun):
+        run.pace(user)
 
 
 def _init(environment: Environment, **_: Any) -> None:
@@ -164,6 +172,6 @@ def install() -> None:
     events.init.add_listener(RAISED.guarded(_init, then=lambda: sys.exit(f"dkv: {DEFECT}")))
     listeners.add_last(events.init, _after_init)
     http_clients.install()
-    user_classes.install(_give_host)
+    user_classes.install(_give_host, _pace)
     parts.wrap(locust.env, "filter_tasks_by_tags", choices.filter_tasks)
     runners.install(hear_briefings)

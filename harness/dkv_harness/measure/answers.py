@@ -1,8 +1,8 @@
-"""Reports for each configuration whether it met the requirement before the test's events, and during each event. Pure.
+"""Reports each configuration's limit, and whether it met the requirement before and during the test's events. Pure.
 
-This is only information. The verdict comes from the load tests, which evaluate most limits over a whole round. So a
-configuration can fail although its latency was fine before the events. It can also pass although it missed a limit
-during a short event.
+The latter is only information. The verdict comes from the load tests, which evaluate most limits over a whole round.
+So a configuration can fail although its latency was fine before the events. It can also pass although it missed a
+limit during a short event.
 """
 
 import math
@@ -14,7 +14,21 @@ from dkv.notation import counted
 from dkv_harness.load.counters.requirement import parse_requirement
 from dkv_harness.measure.figures import QUIET, UNDISTURBED, Curve, Row
 from dkv_harness.results import wording
-from dkv_harness.results.record import MARK
+from dkv_harness.results.record import MARK, Limit
+
+
+def limits(curve: Curve) -> list[str]:
+    """Return a line for each configuration whose limit was searched: its throughput, and what limited that."""
+    return [f"{row.variant.title}: {'; '.join(_of_limit(row, row.limit))}" for row in curve.rows if row.limit]
+
+
+def _of_limit(row: Row, limit: Limit) -> Iterator[str]:
+    mark = MARK if row.is_limit_affected else ""
+    yield f"{limit.rate_per_s:,.0f}{mark} requests per second" if limit.rate_per_s else "no rate held"
+    if (ratio := row.value("dkv_requests")) is not None:
+        yield wording.dkv_requests(ratio)
+    if limit.limited_by:
+        yield f"limited by {limit.limited_by}"
 
 
 def lines(curve: Curve) -> list[str]:

@@ -6,7 +6,7 @@ from dataclasses import replace
 from dkv_harness.load.counters.requirement import EACH_EVENT, RATE, STALL
 from dkv_harness.measure import answers, chart_parts, event_charts, tables
 from dkv_harness.measure.chart_parts import Axis, legend_of_doubts, lines, of_rounds, of_window
-from dkv_harness.measure.figures import CLUSTER, QUIET, UNDISTURBED, Curve, Row
+from dkv_harness.measure.figures import QUIET, UNDER_TEST, UNDISTURBED, Curve, Row
 from dkv_harness.results import statistics, wording
 from dkv_harness.results.plots import Curves, Line, Panels, Requirement
 from dkv_harness.results.record import MARK, MARK_LEGEND
@@ -93,7 +93,7 @@ def _of_rounds(curve: Curve, rounds: str = "the rounds") -> str:
 
 def _limit(row: Row) -> tuple[Spread | None, bool]:
     values = statistics.spread([row.limit_per_s]) if row.limit_per_s else None
-    return values, row.is_limit_affected or row.bottleneck != CLUSTER
+    return values, row.is_limit_affected or row.bottleneck not in UNDER_TEST
 
 
 def _searches(curve: Curve) -> str:

@@ -11,6 +11,7 @@ import msgspec
 import dkv
 from dkv.errors import MeasureExit
 from dkv.notation import counted
+from dkv_harness.cluster import setup_file
 from dkv_harness.cluster.configuration.conditions import inexact
 from dkv_harness.cluster.processes import control_groups
 from dkv_harness.cluster.processes.builds import part
@@ -38,11 +39,13 @@ def measure(
     out: Path | None,
     port_offset: int,
     as_json: bool,
+    setup_name: str | None = None,
     finds_limits: bool = True,
     tolerated_share: float | None = None,
 ) -> int:
     """Measure the curve, keep it in ``out``, and return the exit code. Raises HarnessError."""
-    variants = variants_of([vary] if isinstance(vary, str) else vary, fixed, port_offset)
+    setup = setup_file.read(setup_name)
+    variants = variants_of([vary] if isinstance(vary, str) else vary, fixed, port_offset, setup)
     if tolerated_share is not None and len(variants) == 1:
         raise UsageError("--tolerance judges each row against the first, so give --vary two or more values")
     curve = Curve([Row(variant) for variant in variants], tolerance=tolerated_share)
@@ -76,7 +79,9 @@ def measure(
     else:
         print("", *map(clean, tables.text(curve).splitlines()), sep="\n", flush=True)
     results.write_csv(out, curve)
-    if "keys" in facts and curve.lacks_preload:
+    if curve.is_of_services:
+        facts.pop("keys", None)
+    elif "keys" in facts and curve.lacks_preload:
         facts["keys"] += ", not preloaded"
     results.write_page(out, curve, facts)
     say(f"plots: {out / PAGE}; data: {out / CSV}")
@@ -103,6 +108,9 @@ def _facts(curve: Curve, fixed: Mapping[str, str], keys: int) -> dict[str, str]:
     manifest = part(["dkv-harness"])
     host = manifest["host"]
     facts = {}
+    if path := curve.rows[0].variant.setup.path:
+        facts["set-up file"] = path.name
+        facts["conditions"] = "; ".join(dict.fromkeys(row.variant.spec.conditions or "none" for row in curve.rows))
     if "nodes" not in curve.factors:
         facts["nodes"] = str(curve.rows[0].variant.spec.count)
     facts |= {name: masked(text) for name, text in fixed.items()}

@@ -14,7 +14,8 @@ from dkv_harness.cluster import startup
 from dkv_harness.cluster.configuration import layout
 from dkv_harness.cluster.configuration.conditions import parse_cpu, parse_delay
 from dkv_harness.cluster.configuration.roster import NODES_MAX
-from dkv_harness.cluster.configuration.spec import DKV, ClusterSpec
+from dkv_harness.cluster.configuration.spec import DKV, ClusterSpec, words_of
+from dkv_harness.cluster.setup_file import NO_FILE, SetupFile
 from dkv_harness.errors import HarnessError, UsageError
 from dkv_harness.load.options import flags
 from dkv_harness.results import wording
@@ -105,7 +106,7 @@ def _production(text: str) -> bool:
 
 
 def _node_command(text: str) -> str:
-    words = startup.words_of(text)
+    words = words_of(text)
     hide_arguments(words)
     if shutil.which(words[0]) is None:
         raise ValueError(f"the program {words[0]!r} was not found")
@@ -162,6 +163,7 @@ class Variant:
     values: tuple[Value, ...]
     spec: ClusterSpec
     load_flags: Mapping[str, Any]
+    setup: SetupFile = NO_FILE
 
     @property
     def title(self) -> str:
@@ -180,11 +182,13 @@ class Variant:
         return re.sub(r"[^\w./]", "-", f"{self.title}/{run}".replace("%", " per cent"))
 
 
-def variants_of(varied: Sequence[str], fixed: Mapping[str, str], port_offset: int = 0) -> list[Variant]:
+def variants_of(
+    varied: Sequence[str], fixed: Mapping[str, str], port_offset: int = 0, setup: SetupFile = NO_FILE
+) -> list[Variant]:
     """Return a ``Variant`` for each combination of the values of one or two ``--vary`` options. Raises UsageError.
 
     The variants are grouped by the value of the second factor. ``fixed`` maps each factor that the user has set to a
-    constant to that value, as text.
+    constant to that value, as text. Both override the options in ``setup``.
     """
     factors: dict[str, dict[str, Value]] = {}
     for vary, count_max in zip(varied, (VALUES_MAX, LINES_MAX), strict=False):
@@ -200,10 +204,12 @@ def variants_of(varied: Sequence[str], fixed: Mapping[str, str], port_offset: in
     for texts in product(*reversed(factors.values())):
         chosen = dict(zip(factors, reversed(texts), strict=True))
         options = _options({**fixed, **chosen})
-        spec = ClusterSpec.of({**options, "port_offset": port_offset})
+        spec = setup.spec({**options, "port_offset": port_offset or None})
+        _options({"nodes": str(spec.count)} if "nodes" in setup.options else {})  # The machine may be too small.
         _check_fits(spec)
         load_flags = {option: value for option, value in options.items() if option.startswith("--")}
-        variants.append(Variant(tuple(factors[name][text] for name, text in chosen.items()), spec, load_flags))
+        values = tuple(factors[name][text] for name, text in chosen.items())
+        variants.append(Variant(values, spec, load_flags, setup))
     return variants
 
 

@@ -21,6 +21,9 @@ COMMON_SHARE = 0.5
 Closer to a limit, latency would mostly reflect the length of a queue.
 """
 CLUSTER = "the cluster"
+SERVICE = "the service"
+UNDER_TEST = (CLUSTER, SERVICE)
+"""The bottlenecks with which a limit is a result. Any other, such as the load generator, hides the real limit."""
 
 
 class Column(NamedTuple):
@@ -40,6 +43,10 @@ def _of_busiest_node(quantity: str, factor: float) -> Callable[[Result], float |
         return None if found is None else factor * found[0]
 
     return of
+
+
+def _services_cpu_per_cent(run: Result) -> float | None:
+    return 100 * sum(service.cpu for service in run.profile.services.values()) if run.profile.services else None
 
 
 OVERALL = {
@@ -69,9 +76,14 @@ USAGE = {
 FSYNCS = {"node_fsyncs_per_s": Column("fsyncs per s", None, _of_busiest_node("fsyncs_per_s", 1))}
 ELECTIONS = {"elections": Column("elections", None, lambda run: run.elections)}
 """The elections that no command caused. They are what a shorter election timeout costs."""
+OF_SERVICES = {
+    "service_cpu_per_cent": Column("service CPU %", None, _services_cpu_per_cent),
+    "dkv_requests": Column("dkv requests", None, lambda run: run.dkv_requests),
+}
+"""The CPU use of all services together, and their requests to dkv for each request of the test."""
 TOTALS = ("failed", *ELECTIONS)
 """The columns that a table sums over the rounds, because their median would hide a rare occurrence."""
-COLUMNS = OVERALL | LATENCY_BY_KIND | COUNTS_BY_KIND | USAGE | FSYNCS | ELECTIONS
+COLUMNS = OVERALL | LATENCY_BY_KIND | COUNTS_BY_KIND | USAGE | FSYNCS | ELECTIONS | OF_SERVICES
 """The quantities by their names in the CSV file."""
 OF_EVENTS = {
     column.key: f"{column.title} ms" if column.unit is Unit.MS else column.title
@@ -249,6 +261,11 @@ class Curve:
         if not first or value is None or math.isinf(first):
             return None
         return value / first
+
+    @property
+    def is_of_services(self) -> bool:
+        """Whether all the load went to the services of a set-up file."""
+        return any(run.dkv_requests is not None for row in self.rows for run in row.runs.values())
 
     @property
     def lacks_preload(self) -> bool:

@@ -30,7 +30,12 @@ At 500 requests per second, a round then has 50 requests that are slower than it
 """
 SEARCH_STEPS = 8
 """About how many steps a search takes."""
-RESERVED = ("dkv_out", "dkv_run_dir", "dkv_find_limit", "dkv_nodes", "dkv_system", "master", "worker", "headful")
+SERVICE_STEPS = 3
+"""About how many more it takes for a service, because it begins at a lower rate."""
+RESERVED = (
+    *("dkv_out", "dkv_run_dir", "dkv_setup", "dkv_find_limit", "dkv_nodes", "dkv_system"),
+    *("master", "worker", "headful"),
+)
 """The Locust options that the user must not set, because ``measure`` controls the cluster, run mode and output."""
 ONLY_TYPED = ("locustfile", "host", "run_time", "dkv_rate")
 """The options that apply only if they are given after ``--`` on the command line.
@@ -102,7 +107,7 @@ class LocustWords:
         self.preload_s: dict[str, float] = {}
         """The estimated time for preloading the keys, for each configuration by its title."""
         for variant in variants:
-            options, self._plan = _planned(self._given | _options_of(variant))
+            options, self._plan = _planned(self._given | _options_of(variant), variant.setup.service_names)
             value_bytes = max(value_bytes, self._plan.value_bytes)
             keys = options.dkv_keys if flags.are_keys_given(options) else 0
             self.preload_s[variant.title] = keys / max(1, records.fillable_keys(self._plan.value_bytes))
@@ -120,12 +125,17 @@ class LocustWords:
         if self._plan.client != flags.RAW or any(variant.spec.system != DKV for variant in variants):
             self._words.append(f"--dkv-generator={flags.USERS}")
 
+        self._has_services = bool(variants[0].setup.services)
+        if not (variants[0].setup.path or RATE_FLAG in variants[0].load_flags):
+            self._words.append("--dkv-own-pace")
+
         self.rate_per_s, ramp = flags.parse_rate(typed.get("dkv_rate", ""))
         if ramp:
             raise UsageError("`measure` compares latencies at one rate: give --dkv-rate a number, and no ramp")
         self._is_closed_loop = USERS_FLAG in variants[0].load_flags
         if self._is_closed_loop and not self.is_for_fleet:
             self._check_closed_loop(options)
+        self.search_steps = SEARCH_STEPS + (SERVICE_STEPS if self._has_services else 0)
         self.step_s: float = options.dkv_step_time + 1
         self.round_s = self._round_s(options.dkv_event_time)
         """``step_s`` and ``round_s`` are the approximate durations of the load in one search step and in one round."""
@@ -163,10 +173,11 @@ class LocustWords:
         """Whether ``measure`` may start Locust worker processes.
 
         It may not if the user has set any worker option. Nor may it if the user's own locustfile runs without a fixed
-        rate or as a ``FleetUser`` fleet. Such a file may rely on global variables, which workers do not share.
+        rate, as a ``FleetUser`` fleet, or against services. Such a file may rely on global variables, which workers do
+        not share, and services need the free cores.
         """
-        is_own_closed_loop = (self._is_closed_loop or self.is_for_fleet) and "locustfile" in self._given
-        return not is_own_closed_loop and self._given.keys().isdisjoint(OF_WORKERS)
+        needs_one_process = self._is_closed_loop or self.is_for_fleet or self._has_services
+        return not (needs_one_process and "locustfile" in self._given) and self._given.keys().isdisjoint(OF_WORKERS)
 
     def notices(self) -> Iterator[str]:
         """Yield a message for each of the user's settings that ``measure`` ignores or changes."""
@@ -223,10 +234,10 @@ class LocustWords:
         return words
 
 
-def _planned(given: Mapping[str, Any]) -> tuple[argparse.Namespace, flags.Plan]:
+def _planned(given: Mapping[str, Any], services: Sequence[str]) -> tuple[argparse.Namespace, flags.Plan]:
     options = flags.completed(argparse.Namespace(**given))
     try:
-        return options, flags.plan_of(options)
+        return options, flags.plan_of(options, services=services)
     except ValueError as error:
         raise UsageError(f"in Locust's options: {error}") from None
 

@@ -34,6 +34,7 @@ def write_page(out: Path, curve: Curve, facts: Mapping[str, str]) -> None:
     parts = [
         f'<header class="dkv"><h1>{title}</h1></header>',
         _judgement(curve),
+        pages.banner(tables.limit_question(curve), answers.limits(curve), pages.GREY),
         _answer(curve),
         _picture(out, overview) if overview.panels else "",
         pages.banner("FAILED", tables.failures(curve)),

@@ -17,11 +17,14 @@ from pathlib import Path
 
 import msgspec
 
+from dkv_harness.cluster import provisioning
+from dkv_harness.cluster.access import security
 from dkv_harness.cluster.configuration.rundir import RunDir
-from dkv_harness.cluster.configuration.spec import DKV, ClusterSpec
+from dkv_harness.cluster.configuration.spec import DKV
 from dkv_harness.cluster.processes.process import die_with_parent, module_command, without_settings
 from dkv_harness.errors import HarnessError, Undecided, UsageError, describe_exit
 from dkv_harness.load.options.flags import NEEDS_KV_USER, NeedsKvUser
+from dkv_harness.measure.factors import Variant
 from dkv_harness.measure.locust_words import OUTPUT_FOLDER, Settings, locustfiles
 from dkv_harness.results import recording
 from dkv_harness.results.record import Result, SearchStep
@@ -85,15 +88,15 @@ def for_workers(count: int) -> list[str]:
 
 
 async def run(
-    spec: ClusterSpec, words: Sequence[str], folder: Path, expected_s: float, on_step: Callable[[SearchStep], None]
+    variant: Variant, words: Sequence[str], folder: Path, expected_s: float, on_step: Callable[[SearchStep], None]
 ) -> Result:
     """Run one load test on a new cluster, and return the result that it saved in ``folder``, whether it passed or not.
 
     Raises HarnessError if it saved no result.
     """
     run_dir = RunDir(folder / CLUSTER)
-    cluster = _dkv_cluster if spec.system == DKV else _other_cluster
-    async with cluster(spec, run_dir) as (flags, variables):
+    cluster = _dkv_cluster if variant.spec.system == DKV else _other_cluster
+    async with cluster(variant, run_dir) as (flags, variables):
         words = [*words, "--headless", "--only-summary", *flags, "--dkv-out", str(folder)]
         (folder / OUTPUT_FOLDER).mkdir()
         try:
@@ -118,13 +121,15 @@ async def run(
 
 
 @asynccontextmanager
-async def _dkv_cluster(spec: ClusterSpec, run_dir: RunDir) -> AsyncIterator[tuple[list[str], dict[str, str]]]:
-    """Run dkv's nodes within a block, which gets the flags and the variables that lead Locust to them."""
-    system = DkvSystem(run_dir, spec)
+async def _dkv_cluster(variant: Variant, run_dir: RunDir) -> AsyncIterator[tuple[list[str], dict[str, str]]]:
+    """Run dkv's nodes and the services within a block, which gets the flags and the variables that lead there."""
+    system = DkvSystem(run_dir, variant.spec)
     try:
         await system.start()
+        await asyncio.to_thread(provisioning.provide, system.cluster, variant.setup)
         yield ["--dkv-run-dir", str(run_dir.path)], _variables_of(system)
     finally:
+        system.cluster.cancelled.set()
         await system.stop()
         run_dir.mask_commands()
         for private in (run_dir.secrets, *run_dir.path.glob("nodes/*/data")):
@@ -132,8 +137,9 @@ async def _dkv_cluster(spec: ClusterSpec, run_dir: RunDir) -> AsyncIterator[tupl
 
 
 @asynccontextmanager
-async def _other_cluster(spec: ClusterSpec, run_dir: RunDir) -> AsyncIterator[tuple[list[str], dict[str, str]]]:
+async def _other_cluster(variant: Variant, run_dir: RunDir) -> AsyncIterator[tuple[list[str], dict[str, str]]]:
     """Let Locust start another system's nodes. ``TMPDIR`` puts their data on the same disk as that of dkv's nodes."""
+    spec = variant.spec
     run_dir.path.mkdir(parents=True)
     try:
         yield [f"--dkv-system={spec.system}", f"--dkv-nodes={spec.count}"], {"TMPDIR": str(run_dir.path.absolute())}
@@ -143,11 +149,7 @@ async def _other_cluster(spec: ClusterSpec, run_dir: RunDir) -> AsyncIterator[tu
 
 def _variables_of(system: DkvSystem) -> dict[str, str]:
     """Return the variables by which ``Client.from_env`` in a user's locustfile finds the cluster."""
-    variables = {"DKV_NODES": ",".join(node.rest for node in system.roster.nodes)}
-    if system.spec.production:
-        variables["DKV_TLS_CA"] = str(system.run_dir.authority)
-        variables["DKV_TOKEN_FILE"] = str(system.run_dir.root_token)
-    return variables
+    return {"DKV_NODES": ",".join(node.rest for node in system.roster.nodes), **security.variables(system.run_dir)}
 
 
 async def _locust(

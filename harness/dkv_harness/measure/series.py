@@ -14,7 +14,7 @@ from dkv_harness.load.pacing.limit import FIRST_PER_S
 from dkv_harness.measure import results, runs
 from dkv_harness.measure.figures import Curve, Row, common_rate
 from dkv_harness.measure.files import SEARCH
-from dkv_harness.measure.locust_words import SEARCH_STEPS, LocustWords
+from dkv_harness.measure.locust_words import LocustWords
 from dkv_harness.results import wording
 from dkv_harness.results.record import Requests, Result, SearchStep
 from dkv_harness.runtime.masking import masked
@@ -63,7 +63,8 @@ class Series:
         rows = curve.rows
         overhead_s = RUN_OVERHEAD_S + NODE_START_S * fmean(row.variant.spec.count for row in rows)
         overhead_s += fmean(locust.preload_s.values())
-        self._of_searches = Estimate(len(rows) if finds_limits else 0, SEARCH_STEPS * locust.step_s + overhead_s)
+        search_s = locust.search_steps * locust.step_s + overhead_s
+        self._of_searches = Estimate(len(rows) if finds_limits else 0, search_s)
         self._of_rounds = Estimate(rounds * len(rows), locust.round_s + overhead_s)
 
     async def run(self) -> None:
@@ -79,8 +80,8 @@ class Series:
         except runs.Unpaced:
             if sets_pace:
                 raise UsageError(
-                    "only a KvUser can send at a fixed rate, and the locustfile has none: use `users` in place of "
-                    "`rate`"
+                    "only a KvUser, an HttpUser or a FastHttpUser can send at a fixed rate, and the locustfile has "
+                    "none: use `users` in place of `rate`"
                 ) from None
             await self._run_unpaced()
         curve.is_complete = True
@@ -146,7 +147,7 @@ class Series:
         words = [*words, *runs.for_workers(self._workers)]
         expected_s = estimate.guess_s + self._locust.preload_s[row.variant.title]
         try:
-            row.add(name, await runs.run(row.variant.spec, words, folder, expected_s, show_step))
+            row.add(name, await runs.run(row.variant, words, folder, expected_s, show_step))
         except runs.Unpaced:
             raise
         except HarnessError as error:

@@ -5,7 +5,6 @@ from typing import Any
 
 from dkv_harness.measure import answers, merging, tolerance
 from dkv_harness.measure.figures import (
-    CLUSTER,
     COLUMNS,
     COUNTS_BY_KIND,
     ELECTIONS,
@@ -13,10 +12,12 @@ from dkv_harness.measure.figures import (
     LATENCY_BY_KIND,
     LIMIT,
     OF_EVENTS,
+    OF_SERVICES,
     OVERALL,
     QUIET,
     RATIOS,
     TOTALS,
+    UNDER_TEST,
     UNDISTURBED,
     USAGE,
     Curve,
@@ -73,7 +74,7 @@ def by_kind(curve: Curve) -> list[list[str]]:
 
 def usage(curve: Curve) -> list[list[str]]:
     """Return the table of what the busiest node used, and of elections. It is empty if no node was seen."""
-    columns = USAGE | FSYNCS | ELECTIONS
+    columns = USAGE | FSYNCS | ELECTIONS | OF_SERVICES
     if not any(row.spread(column) for row in curve.rows for column in columns):
         return []
     return _grid(curve, [_cells(curve, row, columns) for row in curve.rows])
@@ -189,6 +190,8 @@ def text(curve: Curve) -> str:
     lines += remarks(curve)
     lines += [f"WARNING: {warning}" for warning in warnings(curve)]
     lines += [f"FAILED: {failure}" for failure in failures(curve)]
+    if curve.is_of_services and (limits := answers.limits(curve)):
+        lines += ["", f"{limit_question(curve)}:", *limits]
     if answer := answers.lines(curve):
         lines += ["", f"{question(curve)}:", *answer]
     if judged := tolerance.cells(curve):
@@ -211,6 +214,8 @@ def remarks(curve: Curve) -> Iterator[str]:
             yield f"With {row.variant.title}, {event_table.interruption(numbers)}, which counts as ∞."
     if usage(curve):
         yield "Node CPU is the highest mean of any node, in % of a core, and node MiB is the highest peak of memory."
+    if curve.is_of_services:
+        yield "The column dkv requests counts those that one request caused, without redirects and pings."
     if any(row.spread(column) for row in curve.rows for column in ELECTIONS):
         yield "Elections are those that no command caused, in all rounds together. They are not judged."
     if any(_ratio_cells(curve, curve.rows[0]).values()):
@@ -229,17 +234,20 @@ def remarks(curve: Curve) -> Iterator[str]:
 
 def _other_limits(curve: Curve) -> Iterator[str]:
     """Yield notes on the rows whose throughput was limited by something other than the cluster, with advice."""
+    subject = "the service or the cluster" if curve.is_of_services else "the cluster"
     groups: dict[str, list[Row]] = {}
     for row in curve.rows:
-        if row.bottleneck not in ("", CLUSTER):
+        if row.bottleneck not in ("", *UNDER_TEST):
             groups.setdefault(row.bottleneck, []).append(row)
     for bottleneck, rows in groups.items():
         labels = ", ".join("/".join(value.label for value in row.variant.values) for row in rows)
-        yield f"The limit was {bottleneck}, and not the cluster, with {'/'.join(curve.factors)} {labels}."
+        yield f"The limit was {bottleneck}, and not {subject}, with {'/'.join(curve.factors)} {labels}."
         for row in rows:
             if row.limit and bottleneck not in SHORT_OF_CPU:
                 yield f"With {row.variant.title}, {row.limit.limited_by.partition(': ')[2]}"
-    if groups.keys() & SHORT_OF_CPU:
+    if groups.keys() & SHORT_OF_CPU and curve.is_of_services:
+        yield "To find the service's own limit, use a machine with more cores, and give Locust some (-- --processes N)."
+    elif groups.keys() & SHORT_OF_CPU:
         less = f"give the nodes less CPU (--cpu {curve.cpu_to_try:g}), or " if curve.cpu_to_try else ""
         yield f"To find the cluster's own limit, {less}give Locust free cores (-- --processes N)."
 
@@ -255,6 +263,11 @@ def pace(curve: Curve) -> str:
     if rate_per_s := curve.offered_per_s(curve.rows[0]):
         return f"At {rate_per_s:,g} requests per second"
     return "At the users' own pace"
+
+
+def limit_question(curve: Curve) -> str:
+    """Return the heading for the lines with each configuration's limit (``answers.limits``)."""
+    return f"Highest throughput with {requirement(curve)}"
 
 
 def question(curve: Curve) -> str:
@@ -305,6 +318,7 @@ def records(curve: Curve) -> Iterator[dict[str, Any]]:
             **_ranges(row, ELECTIONS),
             **_repeated_stall_ranges(curve, row),
             **_ranges(row, FSYNCS),
+            **_ranges(row, OF_SERVICES if row.variant.setup.services else ()),
         }
 
 

@@ -34,6 +34,7 @@ class Limiter(StrEnum):
     DISK = "disk"
     NETWORK = "network"
     NODE_CPU = "node-cpu"
+    SERVICE_CPU = "service-cpu"
     LOAD_GENERATOR = "load-generator"
     OTHER_PROGRAMS = "other-programs"
     UNCLEAR = "unclear"
@@ -104,6 +105,13 @@ class NodeProfile(msgspec.Struct, frozen=True, kw_only=True):
 Nodes = Mapping[str, NodeProfile]
 
 
+class ServiceProfile(msgspec.Struct, frozen=True):
+    """A service's mean CPU use in cores: that of all its processes, and that of the busiest."""
+
+    cpu: float
+    process_cpu: float
+
+
 class Fault(msgspec.Struct, frozen=True):
     """A fault that was already active before the test began.
 
@@ -120,6 +128,9 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     nodes: dict[str, NodeProfile] = {}
+    services: dict[str, ServiceProfile] = {}
+    links_cpu: float | None = None
+    """The CPU use of the testbed's proxy, which carries the services' links."""
     locust_cpu: float = 0.0
     locust_core_wait: float = 0.0
     locust_quota: float | None = None

@@ -166,6 +166,8 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
     """The reasons in ``missed`` that are a broken guarantee, or a history that is not linearizable."""
     elections: int | None = None
     """The number of elections that no command caused. It is None if no leader was seen, and before 0.18."""
+    dkv_requests: float | None = None
+    """How many requests the services sent to dkv for each request of the test, if only they got the load."""
 
     def at_rate(self, offered_per_s: int) -> Requests:
         """Return the statistics of all requests in the last ``--dkv-find-limit`` step that ran at ``offered_per_s``.

@@ -316,3 +316,8 @@ FIGURES: dict[str, FigureName] = {
 def figure_name(name: str) -> FigureName:
     """Look up a figure's label and direction. For an unknown figure, lower is better unless its name ends in "rate"."""
     return FIGURES.get(name) or FigureName(name.replace("-", " "), more_is_better=name.endswith("rate"))
+
+
+def dkv_requests(ratio: float) -> str:
+    """Say how many requests to dkv one request to the services has caused."""
+    return f"one request caused {ratio:.{1 if ratio >= 10 else 2}f} requests to dkv"

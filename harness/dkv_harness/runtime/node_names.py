@@ -3,6 +3,8 @@
 import re
 from collections.abc import Collection, Iterable, Sequence
 
+NODE_NAME = r"n[1-9]\d*"
+"""The pattern of the names that the testbed gives its nodes."""
 RANGE_MIN = 6
 """The minimum number of consecutive nodes that are written as a range, such as ``n5..n25``.
 

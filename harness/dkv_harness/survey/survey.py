@@ -149,6 +149,8 @@ class Survey:
     """The cluster's simulated conditions as text, such as "production, flush 2 ms"."""
     removed: tuple[str, ...] = field(default=(), kw_only=True)
     """The stopped nodes that are known to have been removed from the cluster. They do not make its health degraded."""
+    services: tuple[Member, ...] = field(default=(), kw_only=True)
+    """The processes of the user's services. They have no ``status``, and do not affect the cluster's health."""
     is_adapted: bool = False
     declares_majority: bool | None = False
     answers: Mapping[str, Answers] = field(default_factory=dict, compare=False, repr=False)

@@ -98,8 +98,8 @@ def versions(survey: Survey) -> str:
 def changes(before: Survey, after: Survey) -> list[str]:
     """Return a message for each change between two snapshots of the cluster's status."""
     sentences: list[str] = []
-    old = {member.name: member for member in before.members}
-    for member in after.members:
+    old = {member.name: member for member in (*before.members, *before.services)}
+    for member in (*after.members, *after.services):
         sentences += member_changes(old.get(member.name), member)
     sentences += [f"{name} is no longer part of this cluster" for name in before.names if name not in after.names]
     sentences += leader_changes(before, after) + new_decisions(before, after)
@@ -184,8 +184,21 @@ def document(survey: Survey) -> dict[str, Any]:
             for name, its in survey.troubles
         ],
         "nodes": [_row(survey, member) for member in survey.members],
+        "services": [_service_row(service) for service in survey.services],
         "strangers": [asdict(stranger) for stranger in survey.strangers],
         "autopilot": [dict(decision) for decision in survey.autopilot],
+    }
+
+
+def _service_row(service: Member) -> dict[str, Any]:
+    return {
+        "name": service.name,
+        "url": service.url,
+        "state": service.state.value,
+        "pid": service.pid,
+        "exit_code": service.exit_code,
+        "memory_bytes": service.memory_bytes,
+        "cpu_percent": service.cpu_percent,
     }
 
 

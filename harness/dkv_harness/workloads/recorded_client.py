@@ -10,11 +10,11 @@ Invariant: a process number, which identifies a client in the history, is never 
 """
 
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
 from dkv import client as users
-from dkv.client import AsyncClient, Client
+from dkv.client import AsyncClient, Client, Item
 from dkv_harness.errors import UsageError
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.workloads.frozen_time import check_clock, check_loop_clock
@@ -43,6 +43,13 @@ class RecordedClient:
         self._lock = threading.Lock()
         self.members: tuple[str, ...] = ()
         """The addresses of the cluster's members after the test's latest membership change."""
+        self._imported: dict[str, Item] = {}
+        self.import_processes: set[int] = set()
+        """The process numbers under which the history has the imported values. They are no clients of the test."""
+
+    def note_imported(self, items: Mapping[str, Item]) -> None:
+        """Take the keys that the store had before the test. A key enters the history when a client first uses it."""
+        self._imported = {**items}
 
     def client(
         self, addresses: list[str], timeout_s: float, token: str | None = None, ca: Path | None = None
@@ -118,7 +125,26 @@ class RecordedClient:
     def hear(self, event: users.Event) -> None:
         """Record a client's event, from any thread. Raises UsageError for an operation that no model can check."""
         with self._lock:
-            self._recorder.tell(self._translated(event))
+            translated = self._translated(event)
+            if event.key in self._imported:
+                self._record_import(self._imported.pop(event.key), event.time_s)
+            self._recorder.tell(translated)
+
+    def _record_import(self, item: Item, time_s: float) -> None:
+        """Record an imported value as a write just before its key's first operation.
+
+        A TTL becomes a delete with an unknown outcome, which may take effect at any time.
+        """
+        process = next(self._processes)
+        self.import_processes.add(process)
+
+        def record(f: str, value: object, outcome: EventType) -> None:
+            for kind in (EventType.INVOKE, outcome):
+                self._recorder.tell(Event(process=process, type=kind, f=f, key=item.key, value=value, time_s=time_s))
+
+        record("write", item.value, EventType.OK)
+        if item.ttl is not None:
+            record("delete", None, EventType.INFO)
 
     def _translated(self, event: users.Event) -> Event:
         if event.f not in OPERATIONS or event.key is None or (event.f == "delete" and event.cas is not None):

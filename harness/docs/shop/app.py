@@ -1,15 +1,18 @@
-"""A small web shop that keeps its carts in dkv: ``python app.py PORT``, with the nodes in ``DKV_NODES``."""
+"""A small web shop that keeps its carts in dkv: ``flask run``, with the nodes in ``DKV_NODES``."""
 
 import json
-import os
-import sys
 
 from flask import Flask, request
 
 from dkv.client import Client, DkvError
 
 app = Flask(__name__)
-store = Client(os.environ.get("DKV_NODES", "127.0.0.1:30001,127.0.0.1:30002,127.0.0.1:30003").split(","), 30)
+store = Client.from_env(timeout=30)
+
+
+@app.get("/healthz")
+def health() -> str:
+    return "ok"
 
 
 @app.get("/cart/<user>")
@@ -25,7 +28,3 @@ def fill_cart(user: str) -> dict[str, object]:
 @app.errorhandler(DkvError)
 def unavailable(error: DkvError) -> tuple[str, int]:
     return str(error.code), 503
-
-
-if __name__ == "__main__":
-    app.run("127.0.0.1", int(sys.argv[1]))

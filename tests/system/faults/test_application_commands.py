@@ -13,7 +13,7 @@ from dkv_harness.errors import UsageError
 from dkv_harness.systems.supervised.adapted_cluster import AdaptedCluster
 
 from tests.free_ports import free_pair
-from tests.system.locust_command import LOCUST, SHOP, run, started
+from tests.system.locust_command import LOCUST, SHOP, SHOP_COMMAND, run, started
 from tests.system.testbed import PATIENCE_S, Testbed
 from tests.waiting import eventually
 
@@ -112,9 +112,9 @@ def test_the_example_shop_misses_its_stall_requirement_when_its_link_is_cut(test
     flags = f"--headless -H http://127.0.0.1:{port} -u 10 -r 10 --dkv-event-time 2 --dkv-out out".split()
     flags += ["--dkv-run-dir", str(testbed.run_dir.path), "--dkv-require", "stall<1s"]
     flags += ["--dkv-events", "app-cut shop; heal; app-reset idle"]
-    with started(tmp_path, sys.executable, str(SHOP / "app.py"), str(port), DKV_NODES=address_of(testbed, "shop")):
+    with started(tmp_path, *SHOP_COMMAND, str(port), DKV_NODES=address_of(testbed, "shop")):
         eventually(listens)
-        code, told = run(tmp_path, *LOCUST, "-f", str(SHOP / "shop.py"), *flags)
+        code, told = run(tmp_path, *LOCUST, "-f", str(SHOP / "locustfile.py"), *flags)
     assert (code, "requirement MISSED: stall<1s" in told) == (1, True), told
     assert "event 3: WARNING: app-reset DID NOT FIRE (idle's " in told
     assert told.count("DID NOT FIRE") == 1

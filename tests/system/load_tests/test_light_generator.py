@@ -6,7 +6,7 @@ import signal
 from urllib.request import ProxyHandler, build_opener
 
 import pytest
-from dkv_harness.load.cluster import traffic
+from dkv_harness.cluster.access import traffic
 from dkv_harness.measure.locust_words import USERS_FILE
 from dkv_harness.results import recording
 from dkv_harness.results.load_record import LoadGenerator

@@ -3,7 +3,6 @@
 import os
 import signal
 import socket
-import sys
 from contextlib import suppress
 from pathlib import Path
 
@@ -16,7 +15,7 @@ from dkv_harness.results import recording
 
 from dkv.client import Client
 from tests.free_ports import free_pair
-from tests.system.locust_command import LOCUST, SHOP, run, started
+from tests.system.locust_command import LOCUST, SHOP, SHOP_COMMAND, run, started
 from tests.system.testbed import PATIENCE_S, Testbed
 from tests.waiting import eventually
 
@@ -49,8 +48,10 @@ def test_a_load_test_of_the_example_shop_reports_its_events_and_keeps_an_earlier
     flags = (
         f"-H http://127.0.0.1:{port} -u 10 -r 10 --dkv-event-time 2 --dkv-require 1.stall<1s,3.stall<1h --dkv-out out"
     )
-    command = locust(testbed, "pause leader; resume all; heal", f"{flags} --exit-code-on-error 7", SHOP / "shop.py")
-    with started(tmp_path, sys.executable, str(SHOP / "app.py"), str(port), DKV_NODES=testbed.addresses[0]):
+    command = locust(
+        testbed, "pause leader; resume all; heal", f"{flags} --exit-code-on-error 7", SHOP / "locustfile.py"
+    )
+    with started(tmp_path, *SHOP_COMMAND, str(port), DKV_NODES=testbed.addresses[0]):
         eventually(listens)
         code, out = run(tmp_path, *command)
     assert (code, "requirement MISSED: 1.stall<1s (was " in out, "understate it" in out) == (7, True, True), out

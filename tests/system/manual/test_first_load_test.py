@@ -69,4 +69,4 @@ def test_the_load_test_tutorial_works_as_printed(tmp_path):
 
 def test_the_manual_shows_the_shops_locustfile(tmp_path):
     (shown,) = Reader("harness/docs/locust.md", tmp_path).files.values()
-    assert (SHOP / "shop.py").read_text().partition("\n\n")[2] == shown
+    assert (SHOP / "locustfile.py").read_text().partition("\n\n")[2] == shown

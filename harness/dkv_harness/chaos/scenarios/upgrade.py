@@ -7,8 +7,8 @@ from dkv.client import DkvError, Set
 from dkv_harness.chaos.scenarios.steps import Scenario
 from dkv_harness.cluster.configuration.layout import ONE_GROUP, Layout
 from dkv_harness.cluster.configuration.rundir import RunDir
-from dkv_harness.cluster.configuration.spec import ClusterSpec
-from dkv_harness.cluster.startup import NODE_COMMAND, words_of
+from dkv_harness.cluster.configuration.spec import ClusterSpec, words_of
+from dkv_harness.cluster.startup import NODE_COMMAND
 from dkv_harness.errors import Undecided
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.operations import MISMATCH, pair

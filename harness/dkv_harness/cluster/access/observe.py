@@ -17,7 +17,8 @@ lazy import psutil
 from dkv_harness.cluster.access import security
 from dkv_harness.cluster.access.exchange import Caller, Credentials, KeptConnections, Reply, body_of, get_all
 from dkv_harness.cluster.configuration.rundir import RunDir
-from dkv_harness.cluster.supervision.control import ask
+from dkv_harness.cluster.processes.tree_usage import TreeMeter, tree_of
+from dkv_harness.cluster.supervision.control import ask, services_in
 from dkv_harness.survey import shards
 from dkv_harness.survey.status import Digest, NodeStatus
 from dkv_harness.survey.survey import Answers, Member, State, Survey, survey_of
@@ -50,6 +51,7 @@ def survey(run_dir: RunDir, *, detailed: bool = False, kept: KeptConnections | N
     kept = kept if credentials.ca else None
     started = processes(run_dir, credentials.scheme)
     found = survey_nodes(started.members, credentials, [GOSSIP] if detailed else [], kept)
+    found = replace(found, services=started.services)
     if detailed:
         found = with_usage(found)
     return replace(found, table=shard_table(found, credentials, kept), conditions=started.conditions)
@@ -62,7 +64,7 @@ def processes(run_dir: RunDir, scheme: str = "http") -> Survey:
     """
     state = ask(run_dir, "state")
     members = tuple(process_of(node, scheme) for node in state["nodes"])
-    return Survey(members, conditions=state["conditions"])
+    return Survey(members, conditions=state["conditions"], services=tuple(map(process_of, services_in(state))))
 
 
 def survey_nodes(
@@ -130,7 +132,7 @@ def is_ours(node: dict[str, Any], credentials: Credentials) -> bool:
 
 
 def process_of(node: dict[str, Any], scheme: str = "http") -> Member:
-    """Build a ``Member`` from the supervisor's process record ``node``, without querying the node itself."""
+    """Build a ``Member`` from the supervisor's record of a node or a service, without querying that process."""
     return Member(
         name=node["name"],
         rest=node["rest"],
@@ -138,7 +140,7 @@ def process_of(node: dict[str, Any], scheme: str = "http") -> Member:
         pid=node["pid"],
         exit_code=node["exit_code"],
         log_start=node["log_start"],
-        gossip_rpc=node["gossip_rpc"],
+        gossip_rpc=node.get("gossip_rpc", ""),
         scheme=scheme,
         zone=node.get("zone", ""),
     )
@@ -179,9 +181,20 @@ def with_usage(found: Survey) -> Survey:
             with suppress(psutil.Error):
                 watched[member.name] = psutil.Process(member.pid)
                 watched[member.name].cpu_percent()
+    meters = {service.pid: TreeMeter() for service in found.services if service.pid is not None}
+    for pid, meter in meters.items():
+        meter.read(tree_of(pid))
     time.sleep(CPU_SAMPLE_S)
     for name, process in watched.items():
         with suppress(psutil.Error):
             memory_bytes = process.memory_info().rss
             members[name] = replace(members[name], memory_bytes=memory_bytes, cpu_percent=process.cpu_percent())
-    return replace(found, members=tuple(members.values()))
+    services = tuple(with_tree_usage(service, meters) for service in found.services)
+    return replace(found, members=tuple(members.values()), services=services)
+
+
+def with_tree_usage(service: Member, meters: Mapping[int, TreeMeter]) -> Member:
+    """Add what a service's processes have used since its meter was last read. ``meters`` are by the services' pids."""
+    if service.pid is None or (usage := meters[service.pid].read(tree_of(service.pid))) is None:
+        return service
+    return replace(service, memory_bytes=usage.memory_bytes, cpu_percent=round(usage.cpu_percent, 1))

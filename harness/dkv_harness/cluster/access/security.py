@@ -77,10 +77,15 @@ def flags(run_dir: RunDir, roster: Roster) -> list[str]:
     ]
 
 
-def exports(run_dir: RunDir, roster: Roster) -> list[str]:
-    """Return the shell ``export`` lines that give ``dkv`` commands the CA certificate and the root token."""
-    files = (("DKV_TLS_CA", run_dir.authority, roster.tls), ("DKV_TOKEN_FILE", run_dir.root_token, roster.tokens))
-    return [f"export {name}={shlex.quote(str(path))}" for name, path, is_on in files if is_on]
+def variables(run_dir: RunDir) -> dict[str, str]:
+    """Return the environment variables that give dkv's clients the CA certificate and the root token, if any."""
+    files = {"DKV_TLS_CA": run_dir.authority, "DKV_TOKEN_FILE": run_dir.root_token}
+    return {name: str(path) for name, path in files.items() if path.exists()}
+
+
+def exports(run_dir: RunDir) -> list[str]:
+    """Return the shell's ``export`` lines for those variables."""
+    return [f"export {name}={shlex.quote(path)}" for name, path in variables(run_dir).items()]
 
 
 def renew(run_dir: RunDir, roster: Roster) -> None:

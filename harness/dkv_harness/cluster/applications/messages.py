@@ -35,3 +35,5 @@ class Outcome(msgspec.Struct):
     """
     refusal: str = ""
     """The reason why the proxy refused the request and changed nothing, or "" if it accepted the request."""
+    answered: dict[str, int] = {}
+    """How many requests of each application the nodes have answered so far."""

@@ -58,7 +58,9 @@ class Proxy:
         self._faults = kept + change.begin
         for name in {fault.application for fault in ended + change.begin} & self._applications.keys():
             self._applications[name].follow_faults(self._faults)
-        return Outcome([*self._applications], addresses, self._faults, ended, self._take_errors(ended))
+        errors = self._take_errors(ended)
+        answered = {name: links.tap.answered for name, links in self._applications.items()}
+        return Outcome([*self._applications], addresses, self._faults, ended, errors, answered=answered)
 
     def _links_of(self, name: str) -> Links:
         if name not in self._applications:

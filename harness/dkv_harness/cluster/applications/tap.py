@@ -24,10 +24,13 @@ class Tap:
 
         Faults that it injects already apply to this reply.
         """
+        self.answered = 0
+        """How many requests the nodes have answered, without preliminary ones. A watch counts once."""
 
     def passing(self, parts: Iterable[ReplyPart]) -> Iterator[tuple[ReplyPart, bool]]:
         """Yield the same bytes, and for each part whether to cut it. The listener is asked just before each yield."""
         for part in parts:
+            self.answered += part.is_first and not part.is_preliminary
             if self.listener is None or part.is_preliminary:
                 yield part, False
             elif part.is_first:

@@ -78,9 +78,15 @@ UNSAID = Layout()
 
 def parse(groups: str | None, replicas: int | None, zones: str | None) -> Layout:
     """Parse the options ``--groups``, ``--replicas`` and ``--zones``. Raises UsageError."""
-    names = () if zones is None else tuple(name.strip() for name in zones.split(","))
+    count = int(groups) if groups and groups.isdecimal() else groups
+    return Layout(count, replicas, () if zones is None else parse_zones(zones))
+
+
+def parse_zones(zones: str) -> tuple[str, ...]:
+    """Split a list of zones such as ``a,b,c``. Raises UsageError."""
+    names = tuple(name.strip() for name in zones.split(","))
     if len(names) == 1 and names[0].isdecimal():
         raise UsageError(
             f"--zones takes names, as in a,b,c, not a count: {zones} would put every node into one zone of that name"
         )
-    return Layout(int(groups) if groups and groups.isdecimal() else groups, replicas, names)
+    return names

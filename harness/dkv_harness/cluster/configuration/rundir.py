@@ -11,6 +11,8 @@
     gossip.key          made by `up --gossip-key`
     cluster.secrets/    made by `up --tls`, `--tokens` and `--production`
     nodes/n1/           data/, stderr.log and stdout.log
+    cluster.services/   the logs of a set-up file's services
+    import.pending      only while a new cluster lacks the data of its set-up file
 
 The lock tells whether the cluster is running. The kernel releases it when its holder ends, in whatever way. So a
 process id that is read from it while it is held can never be a recycled one.
@@ -32,7 +34,8 @@ from dkv_harness.cluster.configuration import roster as rosters
 from dkv_harness.cluster.configuration.roster import Roster
 from dkv_harness.cluster.configuration.spec import DKV
 from dkv_harness.errors import HarnessError, Refused, UsageError
-from dkv_harness.runtime.masking import hide_arguments, masked
+from dkv_harness.runtime.masking import hide_arguments, masked, masked_message
+from dkv_harness.runtime.node_names import NODE_NAME, by_number
 
 ENVIRONMENT = "DKV_RUN_DIR"
 DEFAULT = ".dkv"
@@ -104,6 +107,26 @@ class RunDir:
         return self.path / "cluster.secrets"
 
     @property
+    def service_logs(self) -> Path:
+        """The folder with a log for each service of a set-up file."""
+        return self.path / "cluster.services"
+
+    @property
+    def logged_names(self) -> list[str]:
+        """The names of all nodes that have ever run here, followed by those of the services."""
+        nodes = sorted((home.name for home in self.path.glob("nodes/*")), key=by_number)
+        return [*nodes, *self.logged_services]
+
+    @property
+    def logged_services(self) -> list[str]:
+        return sorted(log.stem for log in self.service_logs.glob("*.log"))
+
+    @property
+    def pending_import(self) -> Path:
+        """The file that exists from the creation of a cluster until its set-up file's data are imported."""
+        return self.path / "import.pending"
+
+    @property
     def authority(self) -> Path:
         """The CA certificate that signed the nodes' certificates. A cluster without TLS has no such file."""
         return self.secrets / "ca.pem"
@@ -148,7 +171,9 @@ class RunDir:
         return not (self.data(name).is_dir() and any(self.data(name).iterdir()))
 
     def log(self, name: str) -> Path:
-        """The node's standard error: its log."""
+        """The log of a node, which is its standard error, or of a service, which is all its output."""
+        if not re.fullmatch(NODE_NAME, name):
+            return self.service_logs / f"{name}.log"
         return self.path / "nodes" / name / "stderr.log"
 
     def clock_jump(self, name: str) -> Path:
@@ -295,6 +320,11 @@ class RunDir:
         except FileNotFoundError:
             return []
 
+    def public_tail(self, name: str, count: int, start: int = 0, end: int | None = None) -> list[str]:
+        """Like ``log_tail``, without secrets. A service may also log settings that only their names mark as secret."""
+        mask = masked if re.fullmatch(NODE_NAME, name) else masked_message
+        return [*map(mask, self.log_tail(name, count, start, end))]
+
     def why_silent(self, name: str) -> list[str]:
         """Return a list with a message that the node could not write its log because the disk is full.
 
@@ -309,12 +339,13 @@ class RunDir:
         """Delete the files that the harness made, and no others. Then delete the directory if it is empty."""
         if self.supervisor_pid() is not None:
             raise Refused(f"a cluster is running in {self.path}: `dkv-harness down` stops it")
-        for folder in (self.path / "nodes", self.secrets):
+        for folder in (self.path / "nodes", self.secrets, self.service_logs):
             if folder.exists():
                 shutil.rmtree(folder)
         self.remove_floods()
         self.links.unlink(missing_ok=True)
         self.acts.unlink(missing_ok=True)
+        self.pending_import.unlink(missing_ok=True)
         for name in ("cluster.json", "cluster.json.new", "control.sock", "supervisor.log", "gossip.key", "lock"):
             (self.path / name).unlink(missing_ok=True)
         if self._has_our_gitignore():

@@ -1,11 +1,12 @@
 """``ClusterSpec`` describes a cluster to start. ``up``, the pytest fixture, checked runs and ``bench`` all use it.
 
 Its fields are named like the commands' parameters and the fixture's keyword arguments. The stored node list
-(``Roster``), a run's manifest, and the errors for options that other systems do not support are all derived from these
-fields. A new option therefore has to be declared only here.
+(``Roster``), a run's manifest, the keys of a set-up file, and the errors for options that other systems do not support
+are all derived from these fields.
 """
 
 import math
+import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from typing import Any
@@ -87,7 +88,19 @@ OF_DKV = (*SWITCHES, "encrypted", *_OF_LAYOUT)
 
 def flag_of(name: str) -> str:
     """Return the flag of the option ``name``: ``--round-trip`` for ``round_trip_s``."""
-    return "--" + name.removesuffix("_s").replace("_", "-")
+    irregular = {"encrypted": "--gossip-key", "fault_ports": "--fault-port"}
+    return irregular.get(name) or "--" + name.removesuffix("_s").replace("_", "-")
+
+
+def words_of(node_command: str) -> tuple[str, ...]:
+    """Split a command as a shell would. Raises UsageError if it is empty or has an unclosed quote."""
+    try:
+        words = tuple(shlex.split(node_command))
+    except ValueError as error:
+        raise UsageError(f"--node-command cannot be understood ({error}): {node_command}") from error
+    if not words:
+        raise UsageError("--node-command is empty: expected a command such as 'dkv serve'")
+    return words
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -159,7 +172,8 @@ class ClusterSpec(NodeOptions):
             raise UsageError(f"{' and '.join(asked)} {'are' if asked[1:] else 'is'} for dkv, not for {other_system}")
 
 
-KEYWORDS = frozenset(
-    {*OF_DKV, *(each.name for each in fields(ClusterSpec))} - {"nodes", "layout", "fault_ports", "entry"}
-)
+_OPTIONS = {*_OF_LAYOUT, *(each.name for each in fields(ClusterSpec))} - {"layout", "entry"}
+OF_UP = tuple(sorted(_OPTIONS - {"fuse", "writeback_s"}))
+"""The options that ``up`` and a set-up file take. A FUSE disk would end with the command that has mounted it."""
+KEYWORDS = frozenset(_OPTIONS - {"nodes", "fault_ports"})
 """The options that the pytest fixture takes."""

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from dkv.notation import TIMES_WITH_UNIT, quoted, seconds_in
 from dkv_harness.cluster.selectors import ROLES
 from dkv_harness.errors import UsageError
+from dkv_harness.runtime.node_names import NODE_NAME
 
 DELAY_S_MAX = 60.0
 """The longest delay that can be injected. It exceeds every timeout in dkv, so a slower link would act as a cut one."""
@@ -121,7 +122,7 @@ def _per_cent(share: float) -> str:
     return f"{share * 100:g}%"
 
 
-NAME = Word("NAME", r"n[1-9]\d*")
+NAME = Word("NAME", NODE_NAME)
 _TERM = f"({NAME.pattern}|{'|'.join(ROLES)}|leader:[1-9]\\d*)"
 SELECTOR = Word("SELECTOR", f"{_TERM}(,{_TERM})*")
 NAME_OR_ROLE = Word("NAME", _TERM)
@@ -165,3 +166,8 @@ WALL_JUMP = Quantity(
     allows=lambda jump_s: 0 < abs(jump_s) <= WALL_JUMP_S_MAX,
     allowed=f"in seconds, other than 0 and up to {WALL_JUMP_S_MAX:g} either way",
 )
+
+
+def is_service_name(term: str) -> bool:
+    """Whether a term of a selector can only mean a user's service, and neither a node nor a role."""
+    return APPLICATION.fits(term) and not NAME_OR_ROLE.fits(term)

@@ -48,6 +48,8 @@ class Definition:
     """Whether the command may immediately take out the leader. If so, the command line reports the new leader."""
     waits: bool = False
     """Whether the command waits for nodes, and so may take longer than an election."""
+    takes_services: bool = False
+    """Whether its selector may also name the services of a set-up file."""
     clicks: tuple[int, ...] = ()
     """How many nodes the user must have selected on the live web page for this command to be offered.
 

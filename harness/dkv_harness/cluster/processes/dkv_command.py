@@ -8,10 +8,10 @@ from dkv_harness.cluster.processes.process import module_command, without_settin
 from dkv_harness.errors import Refused, Undecided, describe_exit
 
 COMMAND_S = 120.0
-"""The timeout of a command. The slowest is ``recover``, which takes seconds for a million keys."""
+"""The usual timeout of a command. The slowest is ``recover``, which takes seconds for a million keys."""
 
 
-def run_dkv(*words: str | Path) -> str:
+def run_dkv(*words: str | Path, timeout_s: float = COMMAND_S) -> str:
     """Return what the command prints. Raises Refused if it fails, and Undecided if it does not end."""
     try:
         done = subprocess.run(
@@ -19,12 +19,12 @@ def run_dkv(*words: str | Path) -> str:
             stdin=subprocess.DEVNULL,
             capture_output=True,
             errors="surrogateescape",  # It prints paths in the locale's encoding, which need not be UTF-8.
-            timeout=COMMAND_S,
+            timeout=timeout_s,
             env=without_settings(os.environ),
             check=False,
         )
     except subprocess.TimeoutExpired:
-        raise Undecided(f"`dkv {words[0]}` did not end within {COMMAND_S:g} s and was killed") from None
+        raise Undecided(f"`dkv {words[0]}` did not end within {timeout_s:g} s and was killed") from None
     if done.returncode:
         said = " ".join((done.stderr or done.stdout).strip().splitlines()[-3:])
         raise Refused(f"`dkv {words[0]}` ended {describe_exit(done.returncode)}: {said}")

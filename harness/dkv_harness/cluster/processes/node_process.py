@@ -245,8 +245,11 @@ class Child:
                 cwd=self._cwd,
                 env=self._environment,
                 start_new_session=True,
-                preexec_fn=die_with_parent(os.getpid()),
+                preexec_fn=self._before_exec(),
             )
+
+    def _before_exec(self) -> Callable[[], None]:
+        return die_with_parent(os.getpid())
 
     def _reap_together(self) -> int | None:
         """For a node that consists of several processes: if one has exited, kill the others and return its exit code.

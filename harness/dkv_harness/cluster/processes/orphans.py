@@ -1,7 +1,7 @@
-"""A small program that kills its parent's other child processes when the parent exits.
+"""A small program that kills its parent's other child processes when the parent exits, with their descendants.
 
-It replaces Linux's parent-death signal on other operating systems. On Linux it is used only for nodes that a wrapper
-script starts, and the parent registers their pids.
+It replaces Linux's parent-death signal on other operating systems. On Linux it is used only where that signal does not
+reach all processes: for users' services, and for nodes that a wrapper script starts.
 
 A child registers by writing its pid to this program's standard input before it calls exec. Only the parent keeps that
 pipe open, so the input ends when the parent exits, for whatever reason. psutil identifies a process by its pid and its
@@ -9,10 +9,21 @@ start time, so a process that reuses a pid is never killed. The program is run b
 testbed.
 """
 
+import os
+import signal
 import sys
 from contextlib import suppress
 
 import psutil
+
+
+def _kill_tree(root: psutil.Process) -> None:
+    descendants = root.children(recursive=True)
+    if os.getpgid(root.pid) == root.pid:  # Its group also has the workers whose own parent has ended.
+        os.killpg(root.pid, signal.SIGKILL)
+    for process in (root, *descendants):
+        with suppress(psutil.Error):
+            process.kill()
 
 
 def main() -> None:
@@ -20,9 +31,9 @@ def main() -> None:
     for line in sys.stdin.buffer:
         with suppress(psutil.Error):  # The child has ended already.
             children = [*(child for child in children if child.is_running()), psutil.Process(int(line))]
-    for child in children:
-        with suppress(psutil.Error):
-            child.kill()
+    for child in filter(psutil.Process.is_running, children):
+        with suppress(psutil.Error, OSError):
+            _kill_tree(child)
 
 
 if __name__ == "__main__":

@@ -18,8 +18,15 @@ def die_with_parent(parent_pid: int) -> Callable[[], None]:
     On other systems, the program ``orphans.py`` kills the child. The returned function runs between fork and exec, and
     so imports nothing.
     """
-    arrange = linux.parent_death_signal() or _orphan_registration()
+    return _arranging(linux.parent_death_signal() or _orphan_registration(), parent_pid)
 
+
+def die_with_descendants(parent_pid: int) -> Callable[[], None]:
+    """Like ``die_with_parent``, but the child's descendants are killed too, which only ``orphans.py`` can do."""
+    return _arranging(_orphan_registration(), parent_pid)
+
+
+def _arranging(arrange: Callable[[], bool], parent_pid: int) -> Callable[[], None]:
     def in_the_child() -> None:
         if not arrange() or os.getppid() != parent_pid:  # If the parent died first, no signal would ever come.
             os._exit(1)

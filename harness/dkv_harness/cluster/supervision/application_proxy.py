@@ -30,6 +30,10 @@ class ApplicationProxy:
         return self._child.exit_code is None
 
     @property
+    def pid(self) -> int | None:
+        return self._child.pid if self.is_running else None
+
+    @property
     def faults(self) -> list[dict[str, Any]]:
         """The proxy's faults as of the last change. They are cached so that a status query never waits for a busy
         proxy.

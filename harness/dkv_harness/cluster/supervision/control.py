@@ -49,6 +49,11 @@ def ask(run_dir: RunDir, verb: str, timeout_s: float = ANSWER_S, **arguments: An
     return reply
 
 
+def services_in(state: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return the records of the services in a reply to ``state``. A supervisor of 0.19 lists none."""
+    return list(state.get("services", ()))
+
+
 @contextmanager
 def _connection(run_dir: RunDir, timeout_s: float) -> Iterator[socket.socket]:
     with socket.socket(socket.AF_UNIX) as stream:

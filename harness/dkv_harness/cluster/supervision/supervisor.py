@@ -1,4 +1,4 @@
-"""The supervisor is the parent process of all nodes of one run directory. It starts, signals and reaps them.
+"""The supervisor is the parent of all nodes and services of one run directory. It starts, signals and reaps them.
 
 It knows nothing of HTTP or Raft. The subcommands send it requests over the run directory's unix socket (see
 ``control``), and each request names a *verb* such as ``start``. The nodes die with the supervisor, and in the
@@ -25,7 +25,9 @@ from dkv_harness.cluster.configuration import ports, roster
 from dkv_harness.cluster.configuration.node_flags import Home, command_line
 from dkv_harness.cluster.configuration.roster import Roster
 from dkv_harness.cluster.configuration.rundir import RunDir, find
+from dkv_harness.cluster.configuration.service import PORT_VARIABLE, Service
 from dkv_harness.cluster.processes.node_process import Child
+from dkv_harness.cluster.processes.service_process import ServiceProcess
 from dkv_harness.cluster.supervision.control import LINE_BYTES_MAX
 from dkv_harness.cluster.supervision.cpu_limits import LIMITER, CpuLimits
 from dkv_harness.errors import HarnessError, Refused, describe_exit, explained
@@ -36,6 +38,8 @@ if TYPE_CHECKING:
 
 GRACE_S = 10.0
 """The time from SIGTERM to SIGKILL. A node finishes its requests within 5 s, and hands its leadership over."""
+SERVICES_SHARE = 0.4
+"""When the whole cluster stops, the services get this share of the nodes' grace period, before that begins."""
 FOUNDER_POLL_S = 0.05
 FOUNDER_LEAD_S = 0.7
 """The maximum head start that the first node of a new cluster gets before the other nodes are started.
@@ -82,6 +86,10 @@ class Supervisor:
         # The allowed hosts are passed in a variable, because older builds of dkv would reject the flag.
         self._environment = {"DKV_ALLOWED_HOSTS": allowed_hosts} if allowed_hosts else {}
         self._children = {name: self._child(name) for name in cluster.names}
+        """The processes of the nodes and of the services, by name."""
+        self._services: dict[str, Service] = {}
+        self._credentials: dict[str, str] = {}
+        """The environment variables with the credentials that the services get."""
         self._held: dict[str, ports.Held] = {}
         """The port reservations of the nodes that were added after the cluster started, by node name.
 
@@ -104,6 +112,7 @@ class Supervisor:
             "founded": self._founded,
             "install": self._install,
             "applications": self._applications,
+            "define": self._define,
             "down": self._down,
         }
 
@@ -183,6 +192,8 @@ class Supervisor:
             "conditions": self._roster.conditions,
             "cpu_limiter": LIMITER,
             "nodes": [self._facts(name) for name in self._roster.names],
+            "services": [self._service_facts(service) for service in self._services.values()],
+            "proxy_pid": self._proxy.pid if self._proxy else None,
             "application_faults": self._proxy.faults if self._proxy else [],
         }
 
@@ -195,6 +206,18 @@ class Supervisor:
         if not is_running and request["change"]["application"] and not self._is_going_down:
             self._start_proxy()
         return await self._proxy.change(request["change"]) if self._proxy else {}
+
+    async def _define(self, request: Request) -> Request:
+        """Take in the services of a set-up file. ``start`` starts them."""
+        self._credentials = request["credentials"]
+        for service in (Service(**fields) for fields in request["services"]):
+            name = service.name
+            if name in self._children:
+                raise Refused(f"this cluster has a service called {name} already")
+            self._services[name] = service
+            log = self._run_dir.log(name)
+            self._children[name] = ServiceProcess(name, service.command, log, service.folder, ports.HOST)
+        return {}
 
     def _start_proxy(self) -> None:
         from dkv_harness.cluster.supervision.application_proxy import ApplicationProxy  # Most clusters need none.
@@ -240,16 +263,35 @@ class Supervisor:
             await asyncio.sleep(POLL_S)
 
     async def _start(self, request: Request) -> Request:
-        """Start the nodes in ``request["names"]``.
+        """Start the nodes and services in ``request["names"]``.
 
         A running node is skipped. If a node is still shutting down, wait for it to exit and then start it again.
         """
         for child in sorted(map(self._known, request["names"]), key=lambda child: child.is_ending):
             if child.is_ending:
                 await child.ended.wait()
-            if not child.running and not self._is_going_down:
+            if isinstance(child, ServiceProcess):
+                await self._launch_service(child)
+            elif not child.running and not self._is_going_down:
                 self._launch(child)
         return {}
+
+    async def _launch_service(self, child: ServiceProcess) -> None:
+        """Start a service with the addresses of its own links, which are new if the proxy had ended."""
+        links = await self._applications({"change": {"application": child.name, "begin": [], "end": []}})
+        if child.running or self._is_going_down:
+            return
+        if links["refusal"]:
+            raise Refused(links["refusal"])
+        variables = {
+            "PYTHONUNBUFFERED": "1",  # Its log would otherwise lack the last lines before a hang or a kill.
+            "DKV_NODES": ",".join(links["addresses"].values()),
+            **self._credentials,
+            **self._services[child.name].env,
+            PORT_VARIABLE: str(child.port),
+        }
+        child.launch(variables, _log_ended)
+        _log("started", node=child.name, pid=child.pid)
 
     async def _signal(self, request: Request) -> Request:
         """Send ``signal`` to ``names``; for SIGKILL wait until they are gone, unless ``wait`` is false."""
@@ -282,7 +324,7 @@ class Supervisor:
 
         A share of 0 removes the limit.
         """
-        self._cpu_limits.change(float(request["share"]), [*self._children.values()])
+        self._cpu_limits.change(float(request["share"]), [*map(self._known, self._roster.names)])
         return {}
 
     async def _stop(self, request: Request) -> Request:
@@ -329,7 +371,10 @@ class Supervisor:
     async def _down(self, request: Request) -> Request:
         self._is_going_down = True
         await self._limit({"share": 0})  # The nodes must stop within their grace period.
-        return await self._stop({"names": list(self._children), "grace_s": request["grace_s"]})
+        # A service may still need the nodes, as to release a lock. Its time is short, since the caller waits for both.
+        of_services = await self._stop({"names": list(self._services), "grace_s": request["grace_s"] * SERVICES_SHARE})
+        of_nodes = await self._stop({"names": self._roster.names, "grace_s": request["grace_s"]})
+        return {"killed": of_services["killed"] + of_nodes["killed"]}
 
     def _known(self, name: str) -> Child:
         if name not in self._children:
@@ -382,6 +427,22 @@ class Supervisor:
             "fault": node.fault,
             "zone": self._roster.layout.zone(name),
             "entry": list(node.entry),
+            **self._process_facts(child),
+        }
+
+    def _service_facts(self, service: Service) -> Request:
+        child = self._children[service.name]
+        assert isinstance(child, ServiceProcess), f"{service.name} is a service, but has the process of a node"
+        return {
+            "name": service.name,
+            "rest": f"{ports.HOST}:{child.port}",
+            "ready": service.ready,
+            "ready_timeout_s": service.ready_timeout_s,
+            **self._process_facts(child),
+        }
+
+    def _process_facts(self, child: Child) -> Request:
+        return {
             "running": child.running,
             "pid": child.pid,
             "exit_code": child.exit_code,
@@ -422,6 +483,7 @@ def _log_ended(child: Child) -> None:
         asked=child.asked,
         log_start=child.log_start,
         log_end=child.log_end,
+        is_service=isinstance(child, ServiceProcess),
     )
 
 

@@ -35,7 +35,7 @@ def _add(cluster: Cluster, *arguments: Any) -> list[str]:
         return membership.add(cluster, *arguments)
 
 
-_process = partial(Action, needs=Ability.PROCESS, deposes=True, clicks=(1,))
+_process = partial(Action, needs=Ability.PROCESS, deposes=True, takes_services=True, clicks=(1,))
 _cut = partial(Action, needs=Ability.CUT, deposes=True, ended_by=("heal",))
 _members = partial(Action, needs=Ability.MEMBERS, waits=True)
 _ENDS_A_FAULT = dict.fromkeys((Interface.FIXTURE, Interface.CHAOS), "each fault is ended when its time is over")
@@ -83,6 +83,7 @@ PROCESSES = (
         arguments=((), (SELECTOR,)),
         run=Cluster.restart_in_turn,
         waits=True,
+        takes_services=False,
         clicks=(),
         absent={Interface.CHAOS: "`stop` restarts single nodes, and the upgrade scenario all of them in turn"},
     ),

@@ -3,7 +3,7 @@
 To add a column, give ``NodeRow`` a field, fill it in ``node_row``, and add its cell to ``CELLS``.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 import msgspec
 from rich.cells import cell_len
@@ -86,3 +86,11 @@ def padded(title: str, text: str, sizes: dict[str, int]) -> str:
     """Pad a cell to the width of its column. Numbers are aligned right."""
     room = " " * (sizes[title] - cell_len(text))
     return room + text if title in NUMBERS else text + room
+
+
+def service_lines(services: Sequence[NodeRow]) -> list[str]:
+    """Return the heading and the rows of the table of services."""
+    titles = {"name": "service", "state": "state", "memory": "memory", "cpu": "cpu", "url": "url"}
+    rows = [titles, *({column: CELLS[column](service) for column in titles} for service in services)]
+    sizes = {column: max(cell_len(row[column]) for row in rows) for column in titles}
+    return ["   ".join(padded(column, row[column], sizes) for column in titles).rstrip() for row in rows]

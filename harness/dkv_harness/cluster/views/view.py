@@ -19,7 +19,7 @@ lazy from rich.text import Text
 from dkv_harness.cluster.access.links import Broken
 from dkv_harness.cluster.cluster import Say
 from dkv_harness.cluster.configuration.rundir import RunDir
-from dkv_harness.cluster.views.columns import CELLS, node_row, padded
+from dkv_harness.cluster.views.columns import CELLS, node_row, padded, service_lines
 from dkv_harness.cluster.views.placement import legend, lines, placement
 from dkv_harness.errors import HarnessError
 from dkv_harness.runtime.terminal import clean
@@ -95,6 +95,7 @@ class View:
         _print_lines(console, [(headline(survey), _HEALTH_STYLE[health(survey)]), *faults])
         _print_lines(console, _node_table(survey, console.width if console else ENDLESS), is_table=True)
         _print_lines(console, _details(survey))
+        _print_lines(console, _service_table(survey), is_table=True)
 
     def failed(self, error: HarnessError) -> None:
         """Print an error: on stderr, or with ``-o json`` as a document on stdout."""
@@ -164,6 +165,16 @@ def _node_table(survey: Survey, width: int) -> Iterator[tuple[str, str]]:
     yield "─" * cell_len(head), ""
     for member, line in zip(survey.members, body, strict=True):
         yield line.rstrip(), "red" if member.damage else _STATE_STYLE[member.state]
+
+
+def _service_table(survey: Survey) -> Iterator[tuple[str, str]]:
+    """Yield the lines of the table of services, or none if there are no services."""
+    if not survey.services:
+        return
+    head, *rows = service_lines([node_row(survey, service) for service in survey.services])
+    yield from (("", ""), (head, "bold"), ("─" * max(map(cell_len, rows)), ""))
+    for service, line in zip(survey.services, rows, strict=True):
+        yield line, _STATE_STYLE[service.state]
 
 
 def _state(survey: Survey, broken: Broken | None) -> dict[str, Any]:

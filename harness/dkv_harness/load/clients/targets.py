@@ -129,6 +129,7 @@ class Target:
             "scheme": self.access.scheme,
             "follows": self.follows_members,
             "is_balanced": self.is_balanced,
+            "run_dir": str(self.run_dir.path) if is_temporary and self.run_dir else None,
         }
 
 
@@ -229,7 +230,10 @@ def of_master(description: Mapping[str, Any], run_dir: str | None, environ: Mapp
     addresses = tuple(description["addresses"])
     if description["kind"] == "typed":
         environ = {**environ, TOKEN_VARIABLE: ""}
-    if description["kind"] == "temporary" or not addresses:
+    if description["kind"] == "temporary":
+        directory = local_run_dir(description, run_dir)
+        access = find_access(None, str(directory.path), {}) if directory else OPEN
+    elif not addresses:
         access = OPEN
     else:
         is_here = local_run_dir(description, run_dir) is not None
@@ -243,8 +247,9 @@ def local_run_dir(description: Mapping[str, Any], run_dir: str | None) -> RunDir
 
     Return None if the testbed does not run that cluster on this machine.
     """
-    if description["kind"] != "testbed":
+    if description["kind"] not in ("testbed", "temporary"):
         return None
+    run_dir = description.get("run_dir") or run_dir
     with suppress(NoCluster):
         directory = _find_run_dir(run_dir)
         unknown = set(description["addresses"]) - set(_testbed_addresses(run_dir))

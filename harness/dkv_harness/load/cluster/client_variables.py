@@ -4,9 +4,10 @@ from collections.abc import MutableMapping, Sequence
 from contextlib import suppress
 
 from dkv.client.kernel.nodes import parse_addresses
+from dkv_harness.cluster.access import security
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.load.clients.member_addresses import is_name_of
-from dkv_harness.load.clients.targets import CA_VARIABLE, TOKEN_VARIABLE, VARIABLE, Target, nodes_by_link
+from dkv_harness.load.clients.targets import VARIABLE, Target, nodes_by_link
 
 
 class ClientVariables:
@@ -30,8 +31,7 @@ class ClientVariables:
             return
         wanted = {VARIABLE: ",".join(addresses)}
         if credentials is not None:
-            files = {TOKEN_VARIABLE: credentials.root_token, CA_VARIABLE: credentials.authority}
-            wanted |= {name: str(path.absolute()) for name, path in files.items() if path.exists()}
+            wanted |= security.variables(credentials)
         self._own = {name: value for name, value in wanted.items() if not self._is_set(name)}
         self._environ.update(self._own)
 

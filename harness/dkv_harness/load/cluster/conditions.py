@@ -8,13 +8,14 @@ import time
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from typing import Any
 
 from dkv_harness.cluster.access import observe, removed_nodes, security
 from dkv_harness.cluster.access.exchange import KeptConnections, Unanswered, exchange
 from dkv_harness.cluster.access.links import Broken
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.definitions.simple_faults import SLOW_DISK
-from dkv_harness.cluster.supervision.control import ask
+from dkv_harness.cluster.supervision.control import ask, services_in
 from dkv_harness.cluster.verbs import partitions
 from dkv_harness.errors import HarnessError
 from dkv_harness.load.clients.targets import Access
@@ -45,18 +46,24 @@ _NORMAL_STATES = (State.RUNNING, State.STOPPED)
 
 
 def of_processes(run_dir: RunDir) -> list[Condition]:
-    """Return a ``Condition`` (an entry for the test's chart) for each node that is paused, stopping, killed or dead.
+    """Return a ``Condition`` (an entry for the test's chart) for each node or service that is paused,
+    stopping, killed or dead.
 
     Only the testbed's supervisor is queried, so an unresponsive node cannot delay the call.
     """
     try:
-        nodes = ask(run_dir, "state")["nodes"]
+        nodes = _processes(run_dir)
     except HarnessError:
         return []
     states = {node["name"]: observe.state_of(node) for node in nodes}
     states_told = [Condition.of(name, state) for name, state in states.items() if state not in _NORMAL_STATES]
     stopping = [f"{node['name']} stopping" for node in nodes if node["running"] and node["asked"] == "stop"]
     return [*states_told, *map(Condition, stopping)]
+
+
+def _processes(run_dir: RunDir) -> list[dict[str, Any]]:
+    state = ask(run_dir, "state")
+    return [*state["nodes"], *services_in(state)]
 
 
 def removed(run_dir: RunDir) -> list[str]:
@@ -76,7 +83,7 @@ def active_faults(run_dir: RunDir, removed: Collection[str] = ()) -> list[Fault]
     """Return the faults that ``dkv-harness status`` shows: those that were injected, and members that do not run."""
     try:
         broken = partitions.current_faults(run_dir)
-        states = {node["name"]: observe.state_of(node) for node in ask(run_dir, "state")["nodes"]}
+        states = {node["name"]: observe.state_of(node) for node in _processes(run_dir)}
     except HarnessError:
         return []
     of_links = Broken(broken.cuts, broken.shapes, names=broken.names)

@@ -20,22 +20,23 @@ from dkv.client import Client, DkvError, Retry
 from dkv.client.kernel.nodes import Nodes
 from dkv.client.kernel.retry import LIMITED_ATTEMPTS
 from dkv.client.requests import routes
+from dkv_harness.cluster.access import services, traffic
 from dkv_harness.cluster.access.exchange import KeptConnections, Unanswered
-from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.configuration.rundir import RunDir, find
 from dkv_harness.cluster.crashes import Exits
+from dkv_harness.errors import HarnessError
 from dkv_harness.experiment.event_list import Event
 from dkv_harness.load.clients import targets
 from dkv_harness.load.clients.health import Health
 from dkv_harness.load.clients.member_addresses import advertised
 from dkv_harness.load.clients.redirects import Redirects
-from dkv_harness.load.clients.targets import ASK_S, NoneNamed, Target
-from dkv_harness.load.cluster import conditions, store_contents, traffic, usage
+from dkv_harness.load.clients.targets import ASK_S, NoCluster, NoneNamed, Target
+from dkv_harness.load.cluster import conditions, store_contents, usage
 from dkv_harness.load.cluster.client_variables import ClientVariables
 from dkv_harness.load.cluster.event_process import EventProcess, Setup
 from dkv_harness.load.cluster.temporary import Temporary
 from dkv_harness.load.cluster.under_load import FILL_S, Batches, UnderLoad
 from dkv_harness.load.counters.timeline import Condition, Poll
-from dkv_harness.load.options import flags
 from dkv_harness.results.causes import Fault
 
 if TYPE_CHECKING:  # Importing Locust patches the standard library.
@@ -125,7 +126,7 @@ class DkvCluster(UnderLoad):
         options = self._options
         self._variables.withdraw()
         try:
-            target = self._target_of(host)
+            target = self._target_of_setup(host) if self.setup.path else self._target_of(host)
         except NoneNamed:
             # An application would not know a temporary cluster, so it gets one only on request.
             is_wanted = not self._for_application and (options.dkv_events or (may_start and _is_at_terminal()))
@@ -139,6 +140,7 @@ class DkvCluster(UnderLoad):
             else:
                 raise
         self._adopt(target)
+        self.services = _urls_of_services(target.run_dir)
         is_temporary = self._temporary is not None and target is self._temporary.target
         self.links = () if host else self._variables.links(target)
         self.other_cluster = self._variables.warning(target, self.polled)
@@ -149,6 +151,22 @@ class DkvCluster(UnderLoad):
             self._variables.provide(target.addresses, target.run_dir if shares_credentials else None)
         unused = " (--dkv-nodes starts none beside it)" if options.dkv_nodes and not is_temporary else ""
         return target.source + unused
+
+    def service_names(self) -> list[str]:
+        if self.setup.path or self.has_nodes:
+            return self.setup.service_names or [*self.services]
+        with suppress(HarnessError):
+            return [*_urls_of_services(find(self._options.dkv_run_dir or None))]
+        return []
+
+    def _target_of_setup(self, host: str) -> Target:
+        """Start the cluster of ``--dkv-setup``, which no host can replace."""
+        own = self._temporary.target if self._temporary else targets.NO_NODES
+        if host and host.rstrip("/") not in (f"{own.access.scheme}://{address}" for address in own.addresses):
+            raise NoCluster(
+                "--dkv-setup starts a cluster of its own, so dkv's users cannot have a host: leave out one of the two"
+            )
+        return self._started()
 
     def _target_of(self, host: str) -> Target:
         """Find the cluster for ``host``.
@@ -174,7 +192,7 @@ class DkvCluster(UnderLoad):
 
     def _started(self) -> Target:
         if self._temporary is None:
-            self._temporary = Temporary(self._options.dkv_nodes or flags.NODES)
+            self._temporary = Temporary(self._options.dkv_nodes, self.setup)
             atexit.register(self.stop)
         return self._temporary.target
 
@@ -405,6 +423,12 @@ class DkvCluster(UnderLoad):
 
     def _exits(self) -> Exits:
         return Exits(usual=frozenset({0}))  # A node that has left exits with 0.
+
+
+def _urls_of_services(run_dir: RunDir | None) -> dict[str, str]:
+    with suppress(HarnessError):  # No cluster runs there.
+        return services.urls(run_dir) if run_dir else {}
+    return {}
 
 
 def _is_at_terminal() -> bool:

@@ -13,11 +13,12 @@ from dkv.notation import counted
 from dkv_harness.cluster import crashes
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.crashes import Exits
+from dkv_harness.cluster.setup_file import NO_FILE
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment.event_list import Event
 from dkv_harness.load.clients import records
 from dkv_harness.load.clients.targets import OPEN, NoCluster
-from dkv_harness.load.cluster import conditions
+from dkv_harness.load.cluster import conditions, service_hosts
 from dkv_harness.load.cluster.event_process import EventProcess
 from dkv_harness.load.cluster.usage import Used
 from dkv_harness.load.counters.calls import speaks_http
@@ -44,6 +45,10 @@ class UnderLoad(ABC):
     def __init__(self, environment: Environment, options: Namespace) -> None:
         self._environment = environment
         self._options = options
+        self.setup = NO_FILE
+        """The file of ``--dkv-setup``. Only the process that leads the test has it."""
+        self.services: dict[str, str] = {}
+        """The URL of each service that the testbed runs beside this cluster, by its name."""
         self.access = OPEN
         self.is_balanced = False
         self.conditions = ""
@@ -158,6 +163,8 @@ class UnderLoad(ABC):
             host = named
         self._for_application = is_ordinary and bool(host or has_application)
         source = self._find("" if self._for_application else host, events, may_start)
+        of_service = {service_hosts.default_for(user, self.services) for user in users}
+        self._for_application |= is_ordinary and None not in of_service
         self._learn_nodes()
         if not is_ordinary:  # Locust copies its host to every class, and an ordinary one may yet get its own.
             is_for_all = all(map(choices.uses_cluster, users)) or (environment.host and not has_application)
@@ -166,13 +173,18 @@ class UnderLoad(ABC):
         if not self.addresses:
             return "dkv: no cluster is running or was specified, so only the application's requests are judged"
         if not (environment.host or has_application):
-            self.default_host = self._as_host()
+            self.default_host = self._as_host() if None in of_service else next(iter(of_service), self._as_host())
         nodes = counted(self.node_count, "node")
         if self.conditions:
             nodes += f" ({self.conditions})"
         verb = "watching" if self._for_application else "targeting"
         where = "behind" if self.proxy else "of"
-        return f"{self._options.dkv_system}: {verb} {nodes} {where} {source}: {', '.join(self.addresses)}"
+        services = "".join(f"; {name} runs at {url}" for name, url in self.services.items())
+        return f"{self._options.dkv_system}: {verb} {nodes} {where} {source}: {', '.join(self.addresses)}{services}"
+
+    def service_names(self) -> list[str]:
+        """Return the names of the services that events may name. It works before ``aim``."""
+        return []
 
     def aim_for_now(self, events: Sequence[Event], *, may_start: bool) -> None:
         """Find the cluster provisionally, so that ``default_host`` is set before the locustfile's event listeners run.
@@ -222,16 +234,19 @@ class UnderLoad(ABC):
             self._given.append(host)
 
     def give_host(self, user: Any) -> None:
-        """Set the host of a new user to the cluster, if the user has no host.
+        """Give a new user without a host the only service or the cluster, and resolve a host that names a service.
 
         It is called after Locust has applied its own host settings to the user.
         """
         if user.host is not None:
+            if self.services:
+                user.host = service_hosts.resolved(user.host, self.services)
             return
         if not self.addresses:
             self.lacks_host |= speaks_http(type(user))
             return
-        user.host = self.url if speaks_http(type(user)) else self._as_host()
+        of_cluster = self.url if speaks_http(type(user)) else self._as_host()
+        user.host = service_hosts.default_for(type(user), self.services) or of_cluster
         self._hostless.add(type(user))
         ordinary = (each for each in self._environment.user_classes if not choices.uses_cluster(each))
         if self.default_host and not self._environment.host and not any(map(self._may_get_host, ordinary)):
@@ -242,8 +257,11 @@ class UnderLoad(ABC):
     def _may_get_host(self, user: Any) -> bool:
         """Whether the Locust user class ``user`` has, or may still get, a host that the locustfile chose.
 
-        It may still get one if it has a custom constructor that has not run yet.
+        It may still get one if it has a custom constructor that has not run yet. Its service counts as one too, if
+        other classes need the nodes.
         """
+        if service_hosts.default_for(user, self.services) not in (None, self.default_host):
+            return True
         return user.host not in self._given or (user not in self._hostless and package_of(user.__init__) != "locust")
 
     def show_default(self) -> None:

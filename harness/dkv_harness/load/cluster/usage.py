@@ -5,7 +5,7 @@ import os
 import re
 import socket
 import time
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import lru_cache
@@ -19,6 +19,7 @@ from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.processes import control_groups
 from dkv_harness.cluster.supervision.control import ask
 from dkv_harness.errors import HarnessError
+from dkv_harness.load.cluster.service_usage import ServiceUsage
 from dkv_harness.load.counters.resources import Quantity, Reading
 from dkv_harness.load.counters.timeline import Usage
 from dkv_harness.runtime import linux
@@ -96,15 +97,16 @@ def cpu_limiter(run_dir: RunDir) -> str:
 class Machine:
     """Reads resource usage from the operating system. This costs the nodes nothing, and works while a node is paused.
 
-    It also measures the CPU time of *other programs*, meaning all processes except Locust, the cluster and their
-    descendants. That time is computed as the machine's total minus the test's own, so it includes processes that are
+    It also measures the CPU time of *other programs*, meaning all processes except Locust, the cluster and its
+    services. That time is computed as the machine's total minus the test's own, so it includes processes that are
     invisible inside a container.
 
     Pass ``knows_all=False`` if the test has more processes on this machine that this class cannot identify. Other
-    programs are then not measured.
+    programs are then not measured. ``answered`` returns how many of the test's requests have succeeded so far.
     """
 
-    def __init__(self, run_dir: RunDir | None, *, knows_all: bool) -> None:
+    def __init__(self, run_dir: RunDir | None, *, knows_all: bool, answered: Callable[[], int] = int) -> None:
+        self._services = ServiceUsage(run_dir, answered) if run_dir else None
         self._run_dir = run_dir
         self._knows_all = knows_all
         self._has_quota = lru_cache(PROCESSES_MAX)(lambda pid: control_groups.quota_of(pid) is not None)
@@ -123,13 +125,14 @@ class Machine:
         used = Used()
         roots = {os.getpid()}
         with suppress(HarnessError, OSError):
-            if self._run_dir:
+            if self._run_dir and self._services:
                 state = ask(self._run_dir, "state")
                 roots.add(state["pid"])
                 running = [node for node in state["nodes"] if node["running"]]
                 for node in running:
                     self._read_node(node, used)
                 used.readings += _read_node_cores([node["pid"] for node in running])
+                used.readings += self._services.read(state, lambda pid: self._with_descendants({pid}))
             if self._knows_all:
                 used.readings += self._read_others(roots)
             used.readings += self._read_quota(os.getpid(), "")

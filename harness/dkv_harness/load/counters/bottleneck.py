@@ -5,12 +5,20 @@ have lacked a CPU core. And without ``--dkv-rate``, the throughput mostly follow
 pauses.
 """
 
+from collections.abc import Mapping
 from typing import NamedTuple
 
 from dkv.notation import counted
 from dkv_harness.load.clients import missing_credentials
 from dkv_harness.load.counters.window import LIGHT, Window
-from dkv_harness.results.causes import CORE_WAIT_SHARE_MIN, GENERATOR_SHARE_MAX, MACHINE_SHARE_MAX, Diagnosis, Limiter
+from dkv_harness.results.causes import (
+    CORE_WAIT_SHARE_MIN,
+    GENERATOR_SHARE_MAX,
+    MACHINE_SHARE_MAX,
+    Diagnosis,
+    Limiter,
+    ServiceProfile,
+)
 from dkv_harness.results.diagnosis.cpu import saturated_node, throttled_node
 
 WAITING_SHARE_MIN = 0.5
@@ -29,7 +37,22 @@ SLOWDOWN_MIN times its usual latency. A step of ``--dkv-find-limit`` starts with
 burst of requests from a load generator that fell behind is not mistaken for a backlog.
 """
 CLUSTER = "the cluster"
+SERVICE = "the service"
 LIMIT_CPU = "give the nodes less CPU with `dkv-harness up --cpu`"
+
+
+class LoadedApplication(NamedTuple):
+    """The application that gets a test's requests. ``services`` are its processes that the testbed runs, if any."""
+
+    services: Mapping[str, ServiceProfile]
+
+    @property
+    def title(self) -> str:
+        return SERVICE if self.services else "the application"
+
+    @property
+    def usage(self) -> str:
+        return ", ".join(f"{name} used {each.cpu:.0%} of a core" for name, each in self.services.items())
 
 
 class Cores(NamedTuple):
@@ -77,7 +100,7 @@ class Cores(NamedTuple):
         return f"the load generator, which {took}"
 
 
-def of_step(window: Window, usual_s: float, diagnosis: Diagnosis) -> str:
+def of_step(window: Window, usual_s: float, diagnosis: Diagnosis, application: LoadedApplication | None = None) -> str:
     """Return a text that names the bottleneck of a step of ``--dkv-find-limit`` that was too slow.
 
     ``usual_s`` is the cluster's latency at a low request rate, or 0 if that is unknown. Requests that were sent late
@@ -89,11 +112,14 @@ def of_step(window: Window, usual_s: float, diagnosis: Diagnosis) -> str:
     cores = Cores.of(window)
     p99_ms = window.latencies.percentile_ms(99) or 0
     has_backlog = _has_backlog(window, usual_s)
-    advice = f"use --processes, on cores that the nodes do not need, or {LIMIT_CPU}"
+    or_less_cpu = "" if application else f", or {LIMIT_CPU}"  # An application needs the nodes at their full speed.
+    advice = f"use --processes, on cores that the nodes do not need{or_less_cpu}"
+    if diagnosis.cause is Limiter.SERVICE_CPU:
+        return f"{SERVICE}: {diagnosis.sentence}"
     if diagnosis.cause is Limiter.LOAD_GENERATOR:
         return f"the load generator: {diagnosis.sentence}; {advice}"
     if diagnosis.cause is Limiter.OTHER_PROGRAMS:
-        return f"the machine: {diagnosis.sentence}; free some cores, or {LIMIT_CPU}"
+        return f"the machine: {diagnosis.sentence}; free some cores{or_less_cpu}"
     if diagnosis.cause is Limiter.NODE_CPU and (node := saturated_node(window.nodes) or throttled_node(window.nodes)):
         return f"{CLUSTER}: {node.sentence}"
     if window.counts["queued"] > window.late_micros.total() and not (has_backlog or cores.is_generator_busy):
@@ -101,12 +127,16 @@ def of_step(window: Window, usual_s: float, diagnosis: Diagnosis) -> str:
             return "the connections' number: most requests waited for a connection; use --processes"
         return "the users' number: most requests waited for a user; raise fixed_count or use --processes"
     if cores.is_machine_full:
-        return f"{cores.cause()}; free some cores, or {LIMIT_CPU}"
+        of_services = f", {application.usage}" if application and application.services else ""
+        return f"{cores.cause()}{of_services}; free some cores{or_less_cpu}"
     if cores.is_generator_busy:
         return f"{cores.cause()}; {advice}"
     if window.late_p99_ms > p99_ms / 2 > 0 and not has_backlog:
         return f"the load generator, whose lateness was over half of the p99; {advice}"
-    return f"{CLUSTER}: Locust was idle {1 - cores.running - cores.waiting:.0%} of the time"
+    if application and application.services:
+        return f"{SERVICE}: it answered too slowly, and {application.usage}; it may wait for dkv, or lack workers"
+    idle = 1 - cores.running - cores.waiting
+    return f"{application.title if application else CLUSTER}: Locust was idle {idle:.0%} of the time"
 
 
 def backlog_s(usual_s: float) -> float:
@@ -121,15 +151,23 @@ def _has_backlog(window: Window, usual_s: float) -> bool:
     return window.latencies.open_count() >= max(IN_FLIGHT_MIN, window.rate_per_s * backlog_s(usual_s))
 
 
-def line(window: Window, users: int, waited_s: float, *, has_our_users: bool, may_pause: bool = True) -> str:
+def line(
+    window: Window,
+    users: int,
+    waited_s: float,
+    *,
+    has_our_users: bool,
+    may_pause: bool = True,
+    diagnosis: Diagnosis | None = None,
+) -> str:
     """Return the output line "limited by …", which names the bottleneck during a measurement window.
 
     ``waited_s`` is the sum of the latencies of all requests, including failed ones. If the users never pause between
     requests and still spend little time waiting for replies, they must be waiting for the CPU. The load generator is
     then the bottleneck.
 
-    The line suggests ``--dkv-find-limit`` only if ``has_our_users`` is true, because only dkv's own Locust user classes
-    can send at a fixed rate.
+    The line suggests ``--dkv-find-limit`` only if ``has_our_users`` is true, because not all other user classes can
+    send at a fixed rate.
     """
     in_flight = waited_s / window.seconds
     waiting = min(1.0, waited_s / window.user_s)
@@ -144,7 +182,11 @@ def line(window: Window, users: int, waited_s: float, *, has_our_users: bool, ma
     advice = "--dkv-find-limit finds the highest throughput" if has_our_users else "-u sets the number of users"
     cores = Cores.of(window)
     is_generator_behind = cores.is_generator_busy or (waiting < WAITING_SHARE_MIN and not may_pause)
-    if cores.is_machine_full and (is_generator_behind or (waiting >= WAITING_SHARE_MIN and in_flight >= IN_FLIGHT_MIN)):
+    if diagnosis and diagnosis.cause is Limiter.SERVICE_CPU:
+        cause = f"{SERVICE}: {diagnosis.sentence}"
+    elif cores.is_machine_full and (
+        is_generator_behind or (waiting >= WAITING_SHARE_MIN and in_flight >= IN_FLIGHT_MIN)
+    ):
         cause = cores.cause()
     elif is_generator_behind:
         cause = cores.cause()

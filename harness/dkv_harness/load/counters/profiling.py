@@ -37,6 +37,8 @@ def profile_of(window: Window, resources: Resources, *, has_cluster: bool = True
     sent = window.late_micros.total()
     return Profile(
         nodes=nodes,
+        services=resources.of_services(*period_s),
+        links_cpu=resources.mean(Quantity.LINKS_CPU, *period_s),
         locust_cpu=cores.running,
         locust_core_wait=cores.waiting,
         locust_quota=quota and round(quota, 3),
@@ -50,6 +52,12 @@ def profile_of(window: Window, resources: Resources, *, has_cluster: bool = True
         node_cores_busy=resources.mean(Quantity.NODE_CORES_BUSY, *period_s),
         unseen=tuple(_unseen(nodes, other_programs)) if has_cluster else (),
     )
+
+
+def dkv_requests_of(window: Window, resources: Resources) -> float | None:
+    """Return how many requests the services sent to dkv for each successful request of a window."""
+    ratio = resources.mean(Quantity.DKV_REQUESTS, window.began_s, window.ended_s)
+    return None if ratio is None else round(ratio, 3)
 
 
 def _unseen(nodes: Mapping[str, NodeProfile], other_programs: float | None) -> Iterator[str]:

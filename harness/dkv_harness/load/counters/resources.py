@@ -13,7 +13,7 @@ from statistics import median_low
 from typing import NamedTuple
 
 from dkv_harness.load.counters.by_second import BySecond
-from dkv_harness.results.causes import NodeProfile
+from dkv_harness.results.causes import NodeProfile, ServiceProfile
 from dkv_harness.runtime.node_names import by_number
 
 POINTS_MAX = 10_000
@@ -40,12 +40,17 @@ class Quantity(Enum):
     STOLEN = auto()
     NODE_CORES = auto()
     NODE_CORES_BUSY = auto()
+    SERVICE_CPU = auto()
+    SERVICE_PROCESS_CPU = auto()
+    LINKS_CPU = auto()
+    DKV_REQUESTS = auto()
 
 
 class Reading(NamedTuple):
     """The current value of one resource counter.
 
-    ``node`` is "" for the counters of Locust and of the machine. ``peer`` is set only for round trip times.
+    ``node`` is "" for the counters of Locust, of services and of the machine. ``peer`` is the other node of a round
+    trip, or the name of a service.
     """
 
     quantity: Quantity
@@ -138,6 +143,15 @@ class Resources:
         """Return the profile of each node that was seen in a period."""
         nodes = {name: self.of_node(name, from_s, to_s) for name in self.nodes}
         return {name: node for name, node in nodes.items() if node != NodeProfile()}
+
+    def of_services(self, from_s: float, to_s: float) -> dict[str, ServiceProfile]:
+        """Return the profile of each service that was seen in a period."""
+        profiles = {}
+        for name, counter in self._counters.get((Quantity.SERVICE_CPU, ""), {}).items():
+            if (cpu := counter.mean(from_s, to_s)) is not None:
+                process_cpu = self._counters[Quantity.SERVICE_PROCESS_CPU, ""][name].mean(from_s, to_s) or 0
+                profiles[name] = ServiceProfile(round(cpu, 3), round(process_cpu, 3))
+        return profiles
 
     def of_node(self, node: str, from_s: float, to_s: float) -> NodeProfile:
         def mean(quantity: Quantity, factor: float = 1) -> float | None:

@@ -19,7 +19,10 @@ UNDER_WAY_S = 0.2
 
 The latest requests, or the worker's report that contains them, may still be in flight.
 """
-ONLY_OURS = "a rate paces only the operations of a KvUser, so set the load of other clients by -u and wait_time"
+ONLY_OURS = (
+    "a rate paces only the operations of a KvUser and the tasks' self.client, so set the load of other clients by -u "
+    "and wait_time"
+)
 
 
 def is_short(due: float, made: int, seconds: float, test_s: float) -> bool:

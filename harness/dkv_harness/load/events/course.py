@@ -107,7 +107,8 @@ class Course:
             self.trouble = f"no user was ready to send within {READY_S:g} s; the log may tell why"
         elif plan.finds_limit:
             run.say(limit.HEAD)
-            for step in Search(run, self._rates, plan.terms, self._cut).steps(int(plan.rate_per_s)):
+            search = Search(run, self._rates, plan.terms, self._cut, is_of_application=plan.paces_application)
+            for step in search.steps(int(plan.rate_per_s)):
                 self.steps.append(step)
                 run.keep_step(step)
                 run.say(limit.row(step) + ("; trying again" if limit.is_repeated(self.steps) else ""))

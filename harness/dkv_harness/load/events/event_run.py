@@ -14,13 +14,13 @@ import gevent.event
 from gevent.pool import Group
 
 from dkv_harness.cluster import acts
+from dkv_harness.cluster.access.traffic import Traffic
 from dkv_harness.cluster.crashes import Crash
 from dkv_harness.experiment.event_driver import planned_windows
 from dkv_harness.experiment.event_list import Event
 from dkv_harness.load.cluster.conditions import CALM_POLL_S
 from dkv_harness.load.cluster.event_process import END_S, EventProcess, Order
 from dkv_harness.load.cluster.polling import POLL_S
-from dkv_harness.load.cluster.traffic import Traffic
 from dkv_harness.load.cluster.under_load import UnderLoad
 from dkv_harness.load.counters.ledger import Ledger
 from dkv_harness.load.events import by_hand, recorded_clients

@@ -2,6 +2,7 @@
 
 import argparse
 import math
+from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
@@ -28,7 +29,7 @@ EVENTS_RATE_PER_S = 500
 
 It is a tenth of what a cluster on two cores can serve, and still gives one request every 2 ms.
 """
-NEEDS_KV_USER = "--dkv-rate and --dkv-find-limit need a KvUser"
+NEEDS_KV_USER = "--dkv-rate and --dkv-find-limit need a KvUser, an HttpUser or a FastHttpUser"
 COMMAND_S = 1
 """About how long an event's command takes."""
 EVENT_REQUESTS_MAX = 200_000
@@ -64,7 +65,7 @@ _MULTIPLES = {"k": 1_000, "M": 1_000_000}
 
 
 class NeedsKvUser(ValueError):
-    """Raised if a rate is requested, but no user class is a ``KvUser``, the only kind that can send at a given rate.
+    """Raised if a rate is requested, but no user class can send at a given rate.
 
     A Locust process that ``dkv-harness measure`` started then exits with EXIT_CODE.
     """
@@ -172,6 +173,8 @@ def add_flags(parser: Any) -> None:
     add("--dkv-run-dir", "of dkv-harness (default: $DKV_RUN_DIR, else .dkv)", on_page=False, default="")
     add("--dkv-system", "another store: etcd, redis, …, or package.module:Class", on_page=False, default="dkv")
     add("--dkv-nodes", "start this many temporary nodes if there is no cluster", on_page=False, type=int)
+    setup = "start a temporary cluster and your services from this TOML file, which runs commands"
+    add("--dkv-setup", setup, on_page=False, default="", metavar="FILE")
     add("--dkv-out", "keep the run and its plots in this directory", default="", metavar="DIR")
     ramp = "in place of -u and -r: 30s:100,2m:100,10s:0 rises to 100 users in 30 s, holds them, and falls to none"
     add("--dkv-ramp", ramp, on_page=False, default="", metavar="TIME:USERS,…")
@@ -270,6 +273,11 @@ class Plan:
     """The number of requests after which the test ends."""
 
     @property
+    def paces_application(self) -> bool:
+        """Whether the rate is that of an application's HTTP users, because the test has no ``KvUser``."""
+        return bool(self.rate_per_s) and not self.has_our_users
+
+    @property
     def schedule(self) -> tuple[Event, ...]:
         """The events in the order in which they run, with all repetitions."""
         return repeated(self.events, self.repeat)
@@ -283,8 +291,8 @@ class Plan:
         return not self.rate_per_s and not self.has_fleet
 
     def awaits(self, name: str) -> bool:
-        """Whether requests of this name are those of dkv's users, which have a timeout."""
-        return self.has_our_users and name.startswith("kv:")
+        """Whether requests of this name get ``await_s`` to be answered: those of dkv's users, and paced ones."""
+        return self.paces_application or (self.has_our_users and name.startswith("kv:"))
 
     @property
     def listed(self) -> str:
@@ -293,13 +301,19 @@ class Plan:
 
 
 def plan_of(
-    options: argparse.Namespace, *, can_pace: bool = True, has_fleet: bool = False, listed: str | None = None
+    options: argparse.Namespace,
+    *,
+    can_pace: bool = True,
+    has_http_users: bool = False,
+    has_fleet: bool = False,
+    listed: str | None = None,
+    services: Collection[str] = (),
 ) -> Plan:
     """Build a ``Plan`` from the flags. Raises ValueError if a flag is invalid, or if flags conflict.
 
-    ``can_pace`` says that some user class is a ``KvUser``, the only kind that can send at a given rate. A worker passes
-    the events as text in ``listed``, which overrides ``--dkv-events``. That flag may name files that exist only on the
-    master's machine.
+    ``can_pace`` says that some user class is a ``KvUser``. Without one, a rate that a flag asks for applies to the
+    application's users, if it ``has_http_users``. A worker passes the events as text in ``listed``, which overrides
+    ``--dkv-events``. That flag may name files that exist only on the master's machine. Events may name ``services``.
     """
     for name, (least, most) in LIMITS.items():
         if (value := getattr(options, name)) is not None and not least <= value <= most:
@@ -307,7 +321,7 @@ def plan_of(
     rate_per_s, stages = parse_rate(options.dkv_rate)
     required = options.dkv_require.strip()
     terms = parse_requirement(required) if required else ()
-    events = _events(options.dkv_events if listed is None else listed, options, terms)
+    events = _events(options.dkv_events if listed is None else listed, options, terms, services)
     _check_repeat(events, options.dkv_repeat)
     if options.dkv_requests and (events or options.dkv_find_limit):
         raise ValueError(
@@ -319,7 +333,8 @@ def plan_of(
             raise ValueError("--dkv-rate: a fleet's writer keeps one rate, so give a number and no ramp")
         changes_per_s = rate_per_s
         rate_per_s = None
-    if not can_pace and (rate_per_s or options.dkv_find_limit):
+    paces_application = has_http_users and not has_fleet
+    if not (can_pace or paces_application) and (rate_per_s or options.dkv_find_limit):
         raise NeedsKvUser(
             f"{NEEDS_KV_USER}, since other user classes pace themselves: set their load with -u and wait_time"
         )
@@ -330,7 +345,7 @@ def plan_of(
             raise ValueError(
                 "--dkv-find-limit chooses the rates itself: --dkv-rate may set the starting rate, but no ramp"
             )
-        rate_per_s = math.ceil(rate_per_s or limit.FIRST_PER_S)
+        rate_per_s = math.ceil(rate_per_s or (limit.FIRST_PER_S if can_pace else limit.APPLICATION_FIRST_PER_S))
         if all(term.measure == RATE for term in terms):
             terms += parse_requirement(limit.USUAL_REQUIREMENT)
     if rate_per_s and options.dkv_ramp:
@@ -401,9 +416,11 @@ def _client(options: argparse.Namespace, events: tuple[Event, ...]) -> str:
     return str(options.dkv_client)
 
 
-def _events(listed: str, options: argparse.Namespace, terms: tuple[Term, ...]) -> tuple[Event, ...]:
+def _events(
+    listed: str, options: argparse.Namespace, terms: tuple[Term, ...], services: Collection[str]
+) -> tuple[Event, ...]:
     try:
-        events = parse_events(listed) if listed.strip() else ()
+        events = parse_events(listed, services) if listed.strip() else ()
     except ValueError as error:
         raise ValueError(f"--dkv-events: {error}") from error
     if beyond := [term.text for term in terms if (term.event or 0) > len(events)]:

@@ -9,6 +9,7 @@ from locust import LoadTestShape
 from locust.env import Environment
 from locust.runners import WorkerRunner
 
+from dkv_harness.load.counters.calls import speaks_http
 from dkv_harness.load.pacing.stages import Stage, parse_stages, users_at
 from dkv_harness.load.patches.runners import runner_of
 
@@ -71,9 +72,20 @@ def is_packaged(user: Any) -> bool:
     return bool(user.__module__.endswith("dkv_users"))
 
 
-def is_addable(user: Any) -> bool:
-    """Whether the pacer may start users of this class, besides those of Locust."""
-    return is_ours(user) and not user.fixed_count
+def is_application_over_http(user: Any) -> bool:
+    """Whether a user class is not dkv's, and its tasks send requests through one of Locust's HTTP clients."""
+    return speaks_http(user) and not uses_cluster(user) and not getattr(user, "is_listener", False)
+
+
+def paced(environment: Environment) -> list[Any]:
+    """Return the user classes that a rate applies to: those of ``KvUser``, or without any, the other HTTP users."""
+    users = environment.user_classes
+    return [*filter(is_ours, users)] or [*filter(is_application_over_http, users)]
+
+
+def addable(environment: Environment) -> list[Any]:
+    """Return the user classes of which the pacer may start users, besides those of Locust."""
+    return [user for user in paced(environment) if not user.fixed_count]
 
 
 def left_out(environment: Environment) -> list[str]:
@@ -82,7 +94,8 @@ def left_out(environment: Environment) -> list[str]:
     There are no warnings under a load shape, which may still start such a user later.
     """
     counts = runner_of(environment).target_user_classes_count
-    idle = [user for user in environment.user_classes if not is_addable(user) and not counts.get(user.__name__)]
+    added = addable(environment)
+    idle = [user for user in environment.user_classes if user not in added and not counts.get(user.__name__)]
     return [] if environment.shape_class else [f"{user.__name__} has no user: raise -u" for user in idle]
 
 

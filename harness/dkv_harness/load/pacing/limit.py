@@ -16,6 +16,7 @@ from dkv_harness.generators.schedule import RATE_PER_S_MAX
 from dkv_harness.load.clients import open_files
 from dkv_harness.load.clients.replies import NO_FILES, UNANSWERED
 from dkv_harness.load.counters import bottleneck
+from dkv_harness.load.counters.bottleneck import LoadedApplication
 from dkv_harness.load.counters.latency import Latencies
 from dkv_harness.load.counters.requirement import (
     FAILURES,
@@ -32,6 +33,10 @@ from dkv_harness.results.causes import Diagnosis, Limiter
 from dkv_harness.results.record import Limit, SearchStep
 
 FIRST_PER_S = 500
+APPLICATION_FIRST_PER_S = 25
+"""The first rate of a search for an application's limit. A web service may carry far less than a cluster, and a step
+far above its limit would leave a backlog for the next ones.
+"""
 USUAL_FAILURES = "failures<0.1%"
 """The default limit on failed requests in each step of ``--dkv-find-limit``.
 
@@ -187,7 +192,13 @@ def row(step: Step) -> str:
     )
 
 
-def record(steps: Sequence[Step], terms: Sequence[Term], diagnosis: Diagnosis, why_not_light: str = "") -> Limit:
+def record(
+    steps: Sequence[Step],
+    terms: Sequence[Term],
+    diagnosis: Diagnosis,
+    why_not_light: str = "",
+    application: LoadedApplication | None = None,
+) -> Limit:
     """Return the search's outcome in the format of the test's saved result.
 
     ``diagnosis`` explains the latency of the failed step with the lowest rate.
@@ -196,7 +207,7 @@ def record(steps: Sequence[Step], terms: Sequence[Term], diagnosis: Diagnosis, w
     return Limit(
         rate_per_s=held.rate_per_s if held else 0,
         requirement=",".join(term.text for term in terms),
-        limited_by=limited_by(steps, terms, diagnosis, why_not_light),
+        limited_by=limited_by(steps, terms, diagnosis, why_not_light, application),
         steps=tuple(step.record for step in steps),
     )
 
@@ -213,9 +224,16 @@ def conclusion(steps: Sequence[Step]) -> str:
 
 
 def limited_by(
-    steps: Sequence[Step], terms: Sequence[Term] = (), diagnosis: Diagnosis = UNCLEAR, why_not_light: str = ""
+    steps: Sequence[Step],
+    terms: Sequence[Term] = (),
+    diagnosis: Diagnosis = UNCLEAR,
+    why_not_light: str = "",
+    application: LoadedApplication | None = None,
 ) -> str:
-    """Return what set the limit, as in "the cluster: …", or "" if the search has not found one."""
+    """Return what set the limit, as in "the cluster: …", or "" if the search has not found one.
+
+    ``application`` is what got the requests, or None if the cluster did.
+    """
     failed = lowest_missed(steps)
     if failed is None or next_rate(steps) is not None:
         return ""
@@ -225,12 +243,12 @@ def limited_by(
         return f"the requirement: no rate can meet it, since {reason}; try --dkv-require {_fitting(terms, failed)}"
     measures = {finding.term.measure for finding in failed.unmet if finding.value is not None}
     if measures - {FAILURES} or _is_behind(failed.rate_per_s, failed.window):
-        found = bottleneck.of_step(failed.window, usual_latency_s(steps), diagnosis)
+        found = bottleneck.of_step(failed.window, usual_latency_s(steps), diagnosis, application)
         if why_not_light and not found.startswith(bottleneck.CLUSTER):
             found += f". Locust's users sent the requests, and not the light generator, because {why_not_light}"
         return found
     if measures:
-        return "the cluster: too many requests failed"
+        return f"{application.title if application else bottleneck.CLUSTER}: too many requests failed"
     return f"the requirement: {', '.join(failed.missed)}"
 
 

@@ -23,7 +23,6 @@ from locust.runners import STATE_RUNNING
 
 from dkv_harness.generators.schedule import Schedule
 from dkv_harness.load.counters.window import Window
-from dkv_harness.load.pacing.choices import is_addable
 from dkv_harness.load.pacing.growth import DiallingGrowth, Growth
 from dkv_harness.load.pacing.mix import Mix
 from dkv_harness.load.patches.parts import wrap
@@ -140,7 +139,7 @@ class Pacer:
         running = self._added_by_class + Counter(runner_of(self._environment).user_classes_count)
         part = USERS_MAX / max(USERS_MAX, sum(users.values()))
         for name, count in users.items():
-            if is_addable(self._environment.user_classes_by_name[name]):
+            if not self._environment.user_classes_by_name[name].fixed_count:
                 for _ in range(math.ceil(count * part) - running[name]):
                     self._add(name)
 

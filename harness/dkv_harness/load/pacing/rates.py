@@ -12,7 +12,7 @@ from locust.env import Environment
 from locust.runners import STATE_RUNNING
 
 from dkv_harness.load.counters.window import Window
-from dkv_harness.load.pacing.choices import is_addable, is_ours
+from dkv_harness.load.pacing import choices
 from dkv_harness.load.pacing.mix import by_weight
 from dkv_harness.load.patches import runners
 from dkv_harness.load.patches.runners import runner_of
@@ -67,7 +67,7 @@ class Rates:
         self.follow(lambda now_s: rate_per_s if now_s < until_s else None)
 
     def mix(self, now_s: float) -> dict[str, float]:
-        """Return the number of users of each ``KvUser`` class, which may be fractional.
+        """Return the number of users of each paced class, which may be fractional.
 
         These numbers determine each class's share of the requests.
         """
@@ -76,9 +76,9 @@ class Rates:
             counts = runner.target_user_classes_count
             if runner.state != STATE_RUNNING:
                 counts = getattr(runner, "reported_user_classes_count", None) or runner.user_classes_count
-            ours = [*filter(is_ours, self._environment.user_classes)]
+            paced = choices.paced(self._environment)
             chosen = runners.chosen_classes(self._environment)
-            weights = {user.__name__: user.weight for user in ours if user in chosen and is_addable(user)}
-            self._users = by_weight({user.__name__: counts.get(user.__name__, 0) for user in ours}, weights)
+            weights = {user.__name__: user.weight for user in choices.addable(self._environment) if user in chosen}
+            self._users = by_weight({user.__name__: counts.get(user.__name__, 0) for user in paced}, weights)
             self._counted_s = now_s
         return self._users

@@ -18,6 +18,8 @@ from dkv_harness.load.pacing.warm_up import Paced, WarmUp
 
 SETTLE_S = 1.0
 """The unmeasured start of a step, in which queues reach their usual length. It is at most a quarter of the step."""
+APPLICATION_DRAIN_S = 30.0
+"""How long the requests of a step may take to end if they have no timeout. An application keeps working on them."""
 
 
 class Search:
@@ -26,7 +28,16 @@ class Search:
     The callback ``end_step`` ends the current measurement window and returns it, including its unanswered requests.
     """
 
-    def __init__(self, run: Paced, rates: Rates, terms: Sequence[Term], end_step: Callable[[], Window]) -> None:
+    def __init__(
+        self,
+        run: Paced,
+        rates: Rates,
+        terms: Sequence[Term],
+        end_step: Callable[[], Window],
+        *,
+        is_of_application: bool = False,
+    ) -> None:
+        self._is_of_application = is_of_application
         self._run = run
         self._rates = rates
         self._warm_up = WarmUp(run, rates)
@@ -70,5 +81,5 @@ class Search:
 
     def _drain(self, step: Step) -> None:
         timeout_s = self._run.options.dkv_timeout
-        self._warm_up.drain(timeout_s)
+        self._warm_up.drain(APPLICATION_DRAIN_S if self._is_of_application else timeout_s)
         sleep(limit.pause_s([step.window, self._run.ledger.window], timeout_s))

@@ -63,9 +63,10 @@ class WarmUp:
         if requests < 1:
             return 0.0
         self._start(requests)
+        ledger = self._run.ledger
+        ledger.window.latencies.put_outside()  # The users' logins may be much slower than their tasks.
         self._rates.hold(probe_per_s, PROBE_S)
         self.drain(PROBE_ANSWER_S_MAX)
-        ledger = self._run.ledger
         if mean_ms := ledger.window.latencies.mean_ms():
             return mean_ms / 1e3
         return max((wait.age_s for wait in ledger.open), default=0.0)

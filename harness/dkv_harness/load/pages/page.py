@@ -32,14 +32,15 @@ ROUTE = "dkv/section"
 RED = drawing.RED
 GREEN = drawing.GREEN
 AMBER = drawing.AMBER
-HEALTH_COLOURS = {Health.HEALTHY: GREEN, Health.DEGRADED: AMBER, None: drawing.GREY}
+GREY = drawing.GREY
+HEALTH_COLOURS = {Health.HEALTHY: GREEN, Health.DEGRADED: AMBER, None: GREY}
 """The colour of the headline for each health. Any other health is red."""
 STALLS_BY_KIND = event_result.BY_KEY["write_stall_ms"], event_result.BY_KEY["read_stall_ms"]
 MEDIANS_MAX = 12
 """The most events in a report's headline, which must leave room on the first screen."""
 GUARDED_OPTIONS = (
     *("dkv_run_dir", "dkv_system", "locustfile", "config", "config_users", "html_file", "json_file", "csv_prefix"),
-    *("logfile", "tls_cert", "tls_key", "build_path", "dkv_nodes"),
+    *("logfile", "tls_cert", "tls_key", "build_path", "dkv_nodes", "dkv_setup"),
 )
 """The options that a visitor of the web UI must not set, because they name a file or a module, or start nodes.
 
@@ -218,7 +219,7 @@ def _profile_section(timeline: Timeline, result: Result) -> str:
     period = "the lowest step that missed" if result.limit else "the measured time"
     legend = f"Means over {period}. CPU is a share of one core; core wait and throttled are shares of the time."
     legend += " Memory is the peak."
-    remarks = [legend, *profile_text.machine_lines(profile)]
+    remarks = [legend, *profile_text.service_lines(result), *profile_text.machine_lines(profile)]
     if profile.unseen:
         remarks.append(profile_text.unseen(profile))
     table = grid(profile_text.node_table(profile)) if profile.nodes else ""

@@ -16,15 +16,22 @@ from dkv_harness.load.patches.raised import RAISED, USER
 Method = Callable[..., Any]
 
 
-def install(on_creation: Callable[[Any], None]) -> None:
-    """Wrap Locust's methods. Call it once. ``on_creation`` gets each user just before Locust makes its HTTP client."""
+def install(on_creation: Callable[[Any], None], before_start: Callable[[Any], None]) -> None:
+    """Wrap Locust's methods. Call it once.
+
+    ``on_creation`` gets each user just before Locust makes its HTTP client, and ``before_start`` before it runs.
+    """
 
     def create(inner: Method, user: Any, *arguments: Any, **options: Any) -> None:
         inner(user, *arguments, **options)
         on_creation(user)
 
+    def start(inner: Method, user: Any, group: Any) -> Any:
+        before_start(user)
+        return _start(inner, user, group)
+
     wrap(locust.User, "__init__", create)
-    wrap(locust.User, "start", _start)
+    wrap(locust.User, "start", start)
     wrap(locust.TaskSet, "run", _run_tasks)
     wrap(locust.TaskSet, "wait", _wait)
 

@@ -33,7 +33,7 @@ from dkv_harness.load.events.event_run import EventRun
 from dkv_harness.load.fleet.fleets import Orders
 from dkv_harness.load.fleet.shape import shape_of
 from dkv_harness.load.light import plain
-from dkv_harness.load.options import flags
+from dkv_harness.load.options import flags, named_setup
 from dkv_harness.load.options.edits import Edits
 from dkv_harness.load.pacing import choices, limit
 from dkv_harness.load.pacing.limit import Step
@@ -96,8 +96,11 @@ class CoordinatingRun(Run):
     """Checks the flags, leads each test to its end, and gives its verdict."""
 
     def __init__(self, environment: Environment) -> None:
-        self._timer = RunTimer(flags.completed(environment.parsed_options))
+        options = flags.completed(environment.parsed_options)
+        self._timer = RunTimer(options)
+        setup = named_setup.take(options)
         super().__init__(environment)
+        self.cluster.setup = setup
         self._last_section = ""
         """The page's section on the last test that was judged. A refused start leaves it on the page."""
         self._last_statistics: LastStatistics | None = None
@@ -192,6 +195,12 @@ class CoordinatingRun(Run):
         return any(map(choices.is_ours, self.environment.user_classes))
 
     @property
+    def _has_http_users(self) -> bool:
+        """Whether a rate could apply to an application's users. ``measure`` forbids that for a rate of its own."""
+        has_any = any(map(choices.is_application_over_http, self.environment.user_classes))
+        return has_any and not getattr(self.options, "dkv_own_pace", False)
+
+    @property
     def _fleet_classes(self) -> list[Any]:
         return [*filter(choices.is_fleet, self.environment.user_classes)]
 
@@ -216,15 +225,22 @@ class CoordinatingRun(Run):
         ``may_get_host`` says that the locustfile's listeners have not run yet, and may still set an application's host.
         """
         options = self.options
-        self._adopt(flags.plan_of(options, can_pace=self._has_our_users, has_fleet=bool(self._fleet_classes)))
-        plan = self.plan
+        plan = flags.plan_of(
+            options,
+            can_pace=self._has_our_users,
+            has_http_users=self._has_http_users,
+            has_fleet=bool(self._fleet_classes),
+            services=self.cluster.service_names() if options.dkv_events else (),
+        )
+        self._adopt(plan)
         self._check_users()
         flags.check_run_time(plan, options.dkv_event_time, self._timer.run_time_s)
         self._keeper.reserve()
         if options.dkv_system != "dkv" and plan.workload and ycsb.Operation.SCAN in plan.workload.per_cent:
             raise ValueError(f"--dkv-workload {options.dkv_workload} needs scans, which an adapter does not have")
         uses_cluster = plan.has_our_users or plan.has_fleet
-        if may_get_host and not (uses_cluster or self.environment.host or options.dkv_nodes or self.foreign):
+        starts_cluster = options.dkv_nodes or self.cluster.setup.path or self.foreign
+        if may_get_host and not (uses_cluster or self.environment.host or starts_cluster):
             self.cluster.aim_for_now(plan.events, may_start=may_start)
             return
         if sentence := self.cluster.aim(plan.events, may_start=may_start):
@@ -294,7 +310,7 @@ class CoordinatingRun(Run):
     def _clear(self) -> None:
         super()._clear()
         self._observer = Observer(self.environment, self.options, self._timer)
-        self._added_before = 0
+        self._added_before = self._answered_before = 0
         self._stopped_s = math.inf
         self._is_page_cleared = False
         self._warnings: list[str] = []
@@ -337,7 +353,7 @@ class CoordinatingRun(Run):
             self.tasks.spawn(self._events.keep_folding, self.collect)
         if self.ledger.keeps_seconds:
             self.tasks.spawn(polling.conditions, self.cluster, self.timeline, self._users, self.tasks)
-        machine = usage.Machine(self.cluster.run_dir, knows_all=self._knows_local_processes())
+        machine = usage.Machine(self.cluster.run_dir, knows_all=self._knows_local_processes(), answered=self._answered)
         self.tasks.spawn(polling.usage, machine, self.ledger)
         self.tasks.spawn(polling.metrics, self.cluster, self.ledger)
         if plan.rate_per_s or plan.events:
@@ -401,6 +417,9 @@ class CoordinatingRun(Run):
     def _users(self) -> int:
         return int(runner_of(self.environment).user_count + self._added_before + self.window.counts["added"])
 
+    def _answered(self) -> int:
+        return self._answered_before + self.window.answered.total()
+
     def spawned(self, user_count: int, **_: Any) -> None:
         """Record that Locust has finished spawning ``user_count`` users.
 
@@ -430,6 +449,7 @@ class CoordinatingRun(Run):
         self.collect()
         window = self.ledger.cut()
         self._added_before += window.counts["added"]
+        self._answered_before += window.answered.total()
         return window
 
     def reset(self, **_: Any) -> None:
@@ -541,7 +561,10 @@ class CoordinatingRun(Run):
             yield Reason(Cause.FAILURES, f"{failed:,} failed after the test's end")
 
     def _crashes(self) -> list[Reason]:
-        return [Reason(Cause.CRASH, f"{crash.node} crashed: it {crash.how}") for crash in self._events.seen().crashes]
+        return [
+            Reason(Cause.SERVICE_CRASH if crash.is_service else Cause.CRASH, f"{crash.node} crashed: it {crash.how}")
+            for crash in self._events.seen().crashes
+        ]
 
     def _all_troubles(self) -> Iterator[Reason]:
         yield from (*self._crashes(), *self._troubles)
@@ -770,6 +793,8 @@ class MasterRun(CoordinatingRun):
             fleet=self._fleet_orders if self.plan.has_fleet else None,
             user_classes=[*self.environment.user_classes_by_name],
             why_not_light=plain.why_not(self.environment, self.plan, self.environment.user_classes),
+            paces_application=self.plan.paces_application,
+            services=self.cluster.services,
         )
         runner_of(self.environment).send_message(BRIEFING, briefing, client_id)
 

@@ -22,8 +22,6 @@ from dkv_harness.load.verdict.verdict import Verdict
 from dkv_harness.results import recording
 from dkv_harness.results.load_record import Observed
 from dkv_harness.results.measurements import CPU_LIMITER, FAULTS, Cell
-from dkv_harness.runtime.masking import masked
-from dkv_harness.runtime.node_names import by_number
 
 LOG_LINES = 1_000
 """How much of each node's log a failed run keeps. That is enough for several restarts and elections."""
@@ -99,6 +97,8 @@ class Keeper:
         manifest[results.SETTINGS] = settings.of_test(
             run.options, self._options_at_launch, plan, verdict.load, run.environment.host, rates
         )
+        if run.cluster.setup.path:
+            manifest[results.SETTINGS]["--dkv-setup"] = run.cluster.setup.path.name
         logs = {} if verdict.held else _ends_of_logs(run.cluster.run_dir)
         listed = events.listed(plan.listed, verdict.event_rows)
         log = run.ledger.measured.log
@@ -129,8 +129,9 @@ class Keeper:
 
 
 def _ends_of_logs(run_dir: RunDir | None) -> dict[str, str]:
-    """Return the end of each testbed node's log, without secrets. A build deletes its cluster, and the logs with it."""
+    """Return the end of each process's log, without secrets. A build deletes its cluster, and the logs with it."""
     if run_dir is None:
         return {}
-    names = sorted((home.name for home in run_dir.path.glob("nodes/*")), key=by_number)
-    return {name: "".join(f"{masked(line)}\n" for line in run_dir.log_tail(name, LOG_LINES)) for name in names}
+    return {
+        name: "".join(f"{line}\n" for line in run_dir.public_tail(name, LOG_LINES)) for name in run_dir.logged_names
+    }

@@ -33,6 +33,7 @@ from dkv_harness.load.fleet.fleets import Orders
 from dkv_harness.load.light import plain
 from dkv_harness.load.light.generator import LightGenerator
 from dkv_harness.load.options import flags
+from dkv_harness.load.pacing import application, choices
 from dkv_harness.load.pacing.pacer import Pacer
 from dkv_harness.load.patches import listeners
 from dkv_harness.load.patches.raised import LISTENER, RAISED
@@ -100,7 +101,7 @@ class SendingRun(Run):
             own_skew = None if options.dkv_zipf == ycsb.THETA else self.zipf
             self.records = Records(plan.workload, options.dkv_keys, uuid.uuid4().hex[:8], own_skew)
         if plan.rate_per_s:
-            users_dial = plan.client != flags.RAW and self.access.tls is not None
+            users_dial = plan.has_our_users and plan.client != flags.RAW and self.access.tls is not None
             self.pacer = Pacer(self.environment, lambda: self.window, users_dial=users_dial)
         if plan.client == flags.RAW:
             self.tasks.spawn(self.cluster.follow_health)
@@ -119,7 +120,7 @@ class SendingRun(Run):
         if self.ledger.keeps_requests and all(map(speaks_http, self.environment.user_classes)):
             self._pauses = Hiccups(CLOCK.now_s())
             self.tasks.spawn(self._beat, self._pauses)
-        if plan.rate_per_s and self.has_nodes:
+        if plan.rate_per_s and plan.has_our_users and self.has_nodes:
             self._why_not_light = self._why_not_plain()
             if not self._why_not_light:
                 self.light = LightGenerator(self, self._pauses)
@@ -148,6 +149,11 @@ class SendingRun(Run):
     def provide(self, users: Mapping[str, float]) -> None:
         if sender := self.light or self.pacer:
             sender.provide(users)
+
+    def pace(self, user: Any) -> None:
+        """Make a user that is about to start follow the rate, if that is the rate of an application's users."""
+        if self.pacer and self.plan.paces_application and choices.is_application_over_http(type(user)):
+            application.pace(user, self.pacer)
 
     def router(self) -> Router:
         return Router(cast(RoutedCluster, self.cluster), spreads_reads=self.options.dkv_reads == flags.SPREAD)
@@ -240,7 +246,7 @@ class SendingRun(Run):
                 _replace_sigint(_interrupt_between_greenlets, signal.default_int_handler)
 
     def _await_answers(self) -> None:
-        """Wait until each open request of dkv's users has been answered or has timed out.
+        """Wait until each open request of dkv's users, or each paced one, has been answered or has timed out.
 
         Without this wait, Locust would kill the users in the middle of those requests.
         """
@@ -331,10 +337,18 @@ class WorkerRun(SendingRun):
         self.ledger.keeps_requests = briefing.keeps_requests
         has_fleet = briefing.fleet is not None
         self._adopt(
-            flags.plan_of(self.options, can_pace=briefing.can_pace, has_fleet=has_fleet, listed=briefing.listed)
+            flags.plan_of(
+                self.options,
+                can_pace=briefing.can_pace,
+                has_http_users=briefing.paces_application,
+                has_fleet=has_fleet,
+                listed=briefing.listed,
+                services=briefing.services or (),
+            )
         )
         self._choose_system()
         self.cluster.default_host = briefing.default_host
+        self.cluster.services = briefing.services or {}
         self.cluster.follow_master(briefing.cluster)
 
     def _start(self) -> None:

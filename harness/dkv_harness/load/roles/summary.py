@@ -13,7 +13,6 @@ from dkv_harness.load.verdict.differences import Subject
 from dkv_harness.load.verdict.screen import Line, Rank
 from dkv_harness.load.verdict.verdict import Verdict
 from dkv_harness.results.load_record import Observed
-from dkv_harness.runtime.masking import masked
 from dkv_harness.runtime.terminal import clean
 
 LOG_LINES = 5
@@ -45,15 +44,22 @@ def _bottleneck(run: Run, verdict: Verdict, observed: Observed) -> str:
     waited_s = ended_s + sum(wait.age_s for wait in run.ledger.open)
     may_pause = bool(run.options.dkv_think_time) or not all(map(choices.is_packaged, run.environment.user_classes))
     has_our_users = bool(observed.kv_classes)
-    return bottleneck.line(verdict.window, observed.users, waited_s, has_our_users=has_our_users, may_pause=may_pause)
+    return bottleneck.line(
+        verdict.window,
+        observed.users,
+        waited_s,
+        has_our_users=has_our_users,
+        may_pause=may_pause,
+        diagnosis=verdict.result.diagnosis,
+    )
 
 
 def of_first_crash(run: Run, crashes: Sequence[Crash]) -> Iterator[Line]:
-    """Yield the last lines of the log of the first node that crashed.
+    """Yield the last lines of the log of the first node or service that crashed.
 
     They are printed because the logs of a temporary cluster are about to be deleted.
     """
     for crash in crashes[:1]:
         yield Line(Rank.ALWAYS, f"the log of {crash.node} ends with:")
-        for line in run.cluster.owned().log_tail(crash.node, LOG_LINES, end=crash.log_end):
-            yield Line(Rank.ALWAYS, f"  {clean(masked(line))}")
+        for line in run.cluster.owned().public_tail(crash.node, LOG_LINES, end=crash.log_end):
+            yield Line(Rank.ALWAYS, f"  {clean(line)}")

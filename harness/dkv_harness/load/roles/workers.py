@@ -91,9 +91,18 @@ class Briefing(NamedTuple):
     """The ``Orders`` of the test's fleets, if it has any. The master sends the briefing again when they change."""
     user_classes: Sequence[str] = ()
     why_not_light: str = "the master does not import dkv"
+    paces_application: bool = False
+    services: dict[str, str] | None = None
+    """The URLs of the testbed's services. A worker gets nothing else of a set-up file."""
 
 
 _briefings = WeakKeyDictionary[Any, Briefing]()
+
+
+def is_briefed_on_application(runner: Any) -> bool:
+    """Whether the master has said that an application's users need dkv, for their host or for their pace."""
+    briefing = _briefings.get(runner, Briefing())
+    return briefing.paces_application or bool(briefing.services)
 
 
 def hear_briefings(runner: Any) -> None:

@@ -83,7 +83,7 @@ def _of_flags(asked: Asked, observed: Observed) -> Iterator[Difference]:
     reasons = {"-u": "the load shape sets the number of users"}
     if not observed.kv_classes:
         reasons |= dict.fromkeys(OF_KV_USERS, "no user is a KvUser")
-        if observed.fleets:
+        if observed.fleets or asked.rate_per_s:
             del reasons["--dkv-timeout"]
     elif asked.own_wait_time == observed.kv_classes:
         reasons["--dkv-think-time"] = "the users have their own wait_time"
@@ -112,9 +112,9 @@ def _of_nodes(asked: Asked, observed: Observed) -> Iterator[Difference]:
 def _of_users(asked: Asked, observed: Observed) -> Iterator[Difference]:
     """Yield a difference if fewer users ran than were requested.
 
-    This is not checked at a fixed rate if all users are dkv's, because dkv then adds users as needed.
+    This is not checked at a fixed rate if all users are paced, because dkv then adds users as needed.
     """
-    is_closed_loop = not asked.rate_per_s or observed.other_classes
+    is_closed_loop = not asked.rate_per_s or {*observed.other_classes} - {*observed.paced_classes}
     if not is_closed_loop:
         return
     if observed.users < asked.users:
@@ -241,4 +241,5 @@ def _of_pacing(asked: Asked, observed: Observed) -> Iterator[Difference]:
     if replaced := [name for name in asked.own_wait_time if name in observed.paced_classes]:
         yield Difference(Subject.PACING, f"the wait_time of {', '.join(replaced)} does not set the load: {why}")
     if asked.shape:
-        yield Difference(Subject.PACING, f"the load shape {asked.shape} does not set the load of a KvUser: {why}")
+        paced = "a KvUser" if observed.kv_classes else ", ".join(observed.paced_classes)
+        yield Difference(Subject.PACING, f"the load shape {asked.shape} does not set the load of {paced}: {why}")

@@ -29,7 +29,15 @@ def terminal_lines(result: Result) -> list[Line]:
             del cells["memory"]
         known = [f"{title} {text}" for title, text in cells.items() if text != wording.NOTHING]
         found += lines(Rank.NODES, f"busiest node {name}: {', '.join(known)}")
-    return found
+    return found + lines(Rank.FIGURES, *service_lines(result))
+
+
+def service_lines(result: Result) -> list[str]:
+    """Return a line with the services' CPU use and their requests to dkv, or none for a test without services."""
+    parts = [f"{name} used {service.cpu:.0%} of a core" for name, service in result.profile.services.items()]
+    if result.dkv_requests is not None:
+        parts.append(wording.dkv_requests(result.dkv_requests))
+    return [f"services: {'; '.join(parts)}"] if parts else []
 
 
 def cause(result: Result) -> str:

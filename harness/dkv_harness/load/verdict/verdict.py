@@ -15,6 +15,7 @@ import msgspec
 
 from dkv_harness.history.records import Check, Validity
 from dkv_harness.load.counters import profiling
+from dkv_harness.load.counters.bottleneck import LoadedApplication
 from dkv_harness.load.counters.latency import success_lines
 from dkv_harness.load.counters.profiling import Evidence
 from dkv_harness.load.counters.requirement import Finding, verdict_lines
@@ -50,6 +51,7 @@ class Cause(Enum):
     """
 
     CRASH = "cluster", auto()
+    SERVICE_CRASH = "service", auto()
     STOPPED_EARLY = "test", auto()
     EVENT = "events", auto()
     HISTORY = "recorded clients", auto()
@@ -163,13 +165,18 @@ class Verdict:
         stall_ms = max((cost.stall_ms for cost in self.costs[1:] if cost.stall_ms is not None), default=None)
         listed = self.costs[: len(self.plan.schedule) + 1] if self.plan.events else []
         windows = by_window.results(self.plan.terms, listed, self.evidence.requests())
+        is_of_application = not (self.plan.has_our_users or self.plan.has_fleet)
+        application = LoadedApplication(self.profile.services) if is_of_application else None
         why_not_light = self.load.observed.why_not_light if self.load else ""
         return msgspec.structs.replace(
             self.shown.latencies.result(self.shown.seconds),
             nodes=explained.by_node.record(explained.seconds, self.evidence.names, explained.latencies.reads),
             stall_ms=stall_ms,
             is_stall_endless=stall_ms == math.inf,
-            limit=limit.record(self.steps, self.plan.terms, diagnosis, why_not_light) if self.steps else None,
+            limit=limit.record(self.steps, self.plan.terms, diagnosis, why_not_light, application)
+            if self.steps
+            else None,
+            dkv_requests=profiling.dkv_requests_of(self.shown, self.evidence.resources) if is_of_application else None,
             stages=tuple(self.stages),
             profile=self.profile,
             diagnosis=diagnosis,

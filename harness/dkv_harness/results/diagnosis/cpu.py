@@ -33,6 +33,27 @@ def saturated_node(nodes: Nodes) -> Diagnosis | None:
     return Diagnosis(Limiter.NODE_CPU, f"{name} used {node.cpu:.0%} of a core, and can use {node.cpu_available:.0%}")
 
 
+ONE_THREAD_CPU_MAX = 1.5
+"""A process that uses more cores than this works in several threads at once, so one core is not its limit."""
+
+
+def saturated_service(profile: Profile) -> Diagnosis | None:
+    """Name the service that has a process which used all of one core, or that took most of a full machine."""
+    if not profile.services:
+        return None
+    name, service = max(profile.services.items(), key=lambda item: item[1].process_cpu)
+    if SATURATED_SHARE_MIN <= service.process_cpu <= ONE_THREAD_CPU_MAX:
+        sentence = f"{name} used {service.process_cpu:.0%} of a core in one process, which may be all that it can use"
+        return Diagnosis(Limiter.SERVICE_CPU, sentence)
+    name, service = max(profile.services.items(), key=lambda item: item[1].cpu)
+    of_nodes = sum(node.cpu or 0 for node in profile.nodes.values())
+    if profile.machine_used <= MACHINE_SHARE_MAX or service.cpu <= max(of_nodes, profile.locust_cpu):
+        return None
+    others = f"the nodes {of_nodes:.0%} and Locust {profile.locust_cpu:.0%}"
+    sentence = f"{name} used {service.cpu:.0%} of a core, {others}, on cores that were {profile.machine_used:.0%} busy"
+    return Diagnosis(Limiter.SERVICE_CPU, sentence)
+
+
 THROTTLED_SHARE_MIN = 1 / 3
 """A node counts as short of CPU if it is throttled for at least this fraction of the time.
 

@@ -68,7 +68,12 @@ def _in_whole_test(profile: Profile, slow: SlowRequests, mean_ms: float | None, 
     ):
         return found
     # A node that waits for a core measures longer delays: beside six busy loops, an fsync of 0.6 ms took 8 ms.
-    if found := cpu.saturated_node(needed) or cpu.throttled_node(needed) or cpu.too_few_cores(profile, slow):
+    if (
+        found := cpu.saturated_node(needed)
+        or cpu.throttled_node(needed)
+        or cpu.saturated_service(profile)
+        or cpu.too_few_cores(profile, slow)
+    ):
         return found
     # The nodes had enough CPU, so their delays are real.
     if found := delays.delay(profile, slow):

@@ -17,7 +17,7 @@ from dkv_harness.cluster.cluster import READY_S, Cluster, Say
 from dkv_harness.cluster.configuration import ports
 from dkv_harness.cluster.configuration.roster import Roster
 from dkv_harness.cluster.configuration.rundir import RunDir
-from dkv_harness.cluster.configuration.spec import NODES_DEFAULT, ClusterSpec
+from dkv_harness.cluster.configuration.spec import NODES_DEFAULT, ClusterSpec, words_of
 from dkv_harness.cluster.definitions.application_faults import ApplicationFault
 from dkv_harness.cluster.definitions.definition import Definition
 from dkv_harness.cluster.floods import flood
@@ -51,7 +51,7 @@ def prepare(run_dir: RunDir, spec: ClusterSpec) -> startup.PreparedCluster:
             )
         return startup.prepare(run_dir, spec)
     kind = registry.find(spec.system)
-    adapter = kind(() if spec.node_command is None else startup.words_of(spec.node_command))
+    adapter = kind(() if spec.node_command is None else words_of(spec.node_command))
     adapter.require()
     count = spec.nodes or min(NODES_DEFAULT, kind.nodes_max or NODES_DEFAULT)
     _, roster, held = lay_out(adapter, run_dir, replace(spec, nodes=count))

@@ -1,7 +1,11 @@
-"""Determines from the nodes' own request counters whether any client is using a cluster. No I/O."""
+"""Determines from the nodes' own request counters whether any client is using a cluster."""
 
 import re
 from collections.abc import Mapping
+
+from dkv_harness.cluster.access import observe, security
+from dkv_harness.cluster.access.exchange import get_all
+from dkv_harness.cluster.configuration.rundir import RunDir
 
 METRIC = "dkv_http_requests_total"
 _COUNTER = re.compile(rb"^dkv_http_requests_total\{(.*)\} (\S+)$", re.MULTILINE)
@@ -13,6 +17,17 @@ def served_in(metrics: bytes) -> int | None:
     if b"dkv_http_requests" not in metrics:
         return None
     return round(sum(float(count) for labels, count in _COUNTER.findall(metrics) if _FOR_DATA.search(labels)))
+
+
+def served_by_nodes(run_dir: RunDir) -> dict[str, int]:
+    """Ask the running nodes of a testbed how many data requests each has answered. Raises HarnessError."""
+    processes = observe.processes(run_dir)
+    requests = [(processes.member(name).rest, f"/metrics?name%5B%5D={METRIC}") for name in processes.running]
+    replies = get_all(requests, observe.STATUS_S, security.credentials(run_dir))
+    counts = {
+        name: served_in(reply.raw) if reply else None for name, reply in zip(processes.running, replies, strict=True)
+    }
+    return {name: count for name, count in counts.items() if count is not None}
 
 
 class Traffic:

@@ -1,7 +1,7 @@
 """Whether the nodes' counters show a client."""
 
 import pytest
-from dkv_harness.load.cluster.traffic import Traffic, served_in
+from dkv_harness.cluster.access.traffic import Traffic, served_in
 
 
 def test_only_data_requests_count_as_client_traffic() -> None:
