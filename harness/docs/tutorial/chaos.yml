@@ -34,7 +34,7 @@ jobs:
           sudo apt-get update -qq
           sudo apt-get install -y -qq --no-install-recommends nftables iproute2 util-linux
           sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
-          pip install "$DKV"
+          DKV_COMPILE=0 pip install "$DKV"
       # Build or install your store here.
       - name: Random faults under load
         timeout-minutes: 60

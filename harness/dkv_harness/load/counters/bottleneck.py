@@ -134,7 +134,8 @@ def of_step(window: Window, usual_s: float, diagnosis: Diagnosis, application: L
     if window.late_p99_ms > p99_ms / 2 > 0 and not has_backlog:
         return f"the load generator, whose lateness was over half of the p99; {advice}"
     if application and application.services:
-        return f"{SERVICE}: it answered too slowly, and {application.usage}; it may wait for dkv, or lack workers"
+        guess = "it may lack workers, or wait for dkv or for a core"
+        return f"{SERVICE}: it answered too slowly, and {application.usage}; {guess}"
     idle = 1 - cores.running - cores.waiting
     return f"{application.title if application else CLUSTER}: Locust was idle {idle:.0%} of the time"
 
