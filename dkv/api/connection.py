@@ -6,7 +6,7 @@ Every connection starts in the *lane* (``dkv.api.lane``), dkv's own fast HTTP ha
 
 import asyncio
 import resource
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, Final, cast
 
 from aiohttp import web
@@ -99,6 +99,13 @@ class Places:
         assert self.reserved >= 0, "a connection of the reserve was lost twice"
 
 
+def peer_of(transport: asyncio.BaseTransport) -> str:
+    """Return the address at the other end, or "" once the connection is closing, when asking uvloop for it may fail."""
+    if transport.is_closing():
+        return ""
+    return str((transport.get_extra_info("peername") or ("",))[0])
+
+
 def pass_eof_on(transport: asyncio.Transport) -> None:
     """After a connection was handed to a new protocol, tell that protocol that the client has half-closed it.
 
@@ -157,10 +164,20 @@ class Connection(ContainedHandler):
     connection (``has_ended``) still gets its replies, whereas aiohttp would close at once. Only watches and requests
     that have to wait treat a half-close as a disconnect.
 
-    ``is_reserved`` says that the connection is beyond the connection limit (see ``RESERVE_MAX``).
+    ``is_reserved`` says that the connection is beyond the connection limit (see ``RESERVE_MAX``). ``headers`` are those
+    of its last request, and tell ``dkv top`` whose connection this is.
     """
 
-    __slots__ = ("_answered", "_intake", "_on_malformed", "_places", "has_ended", "is_reserved", "on_hang_up")
+    __slots__ = (
+        "_answered",
+        "_intake",
+        "_on_malformed",
+        "_places",
+        "has_ended",
+        "headers",
+        "is_reserved",
+        "on_hang_up",
+    )
 
     def __init__(
         self,
@@ -178,6 +195,7 @@ class Connection(ContainedHandler):
         self._on_malformed = on_malformed
         self._answered = 0
         self.has_ended = False
+        self.headers: Mapping[str, str] = {}
         self.is_reserved = is_reserved
         self.on_hang_up: Callable[[], None] | None = None
 

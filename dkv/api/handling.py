@@ -20,10 +20,11 @@ from dkv.api.admission.limits import REQUEST_ID_CHARS_MAX, Admission, Limits
 from dkv.api.bodies import DeletedBody
 from dkv.api.cors import Cors
 from dkv.api.envelope import Envelope
-from dkv.api.exchange import FORWARDED_BY, Exchange
+from dkv.api.exchange import FORWARDED_BY, USER_AGENT, Exchange
 from dkv.api.plans import KEYS_TARGET
 from dkv.api.proxies import TrustedProxies
 from dkv.api.response import Response
+from dkv.api.top.sampling import Sampling, keys_of
 from dkv.errors import (
     BadRequest,
     DkvError,
@@ -36,8 +37,12 @@ from dkv.errors import (
     WrongCluster,
 )
 from dkv.kv.commands import BeyondCeiling
+from dkv.protocol.client_names import decode_name
+from dkv.protocol.command_names import NO_COMMAND, CommandName, command_of
+from dkv.protocol.folders import folder_of
 from dkv.runtime.clock import Clock
 from dkv.runtime.connection_errors import is_broken_invariant
+from dkv.runtime.counters import CommandMeter
 from dkv.runtime.logs import Complaints
 from dkv.runtime.metrics import Metrics
 
@@ -47,6 +52,11 @@ _REQUEST_ID: Final = re.compile(rf"[!-~]{{1,{REQUEST_ID_CHARS_MAX}}}", re.ASCII)
 
 LOGGED_DELETION_KEYS_MIN: Final = 100
 """The deletion of a prefix is logged if it removes at least this many keys."""
+
+LOGGED_FOLDER_CHARS_MAX: Final = 100
+"""A key's folder is cut to this length in the log, since it may be as long as a key."""
+
+_REDIRECT: Final = 307
 
 
 class OnFollower(StrEnum):
@@ -72,6 +82,7 @@ class Handling:
         metrics: Metrics,
         cors: Cors,
         proxies: TrustedProxies,
+        sampling: Sampling,
         value_bytes_max: Callable[[], int],
     ) -> None:
         bulk = Bulk(limits.queued_body_bytes(), clock, metrics.queue, limits.waiting_fraction)
@@ -86,6 +97,9 @@ class Handling:
         self._value_bytes_max = value_bytes_max
         self._complaints = Complaints(_logger)
         self._errors = metrics.connection_errors
+        self._metrics = metrics
+        self._command_meters: dict[CommandName, CommandMeter] = {}
+        self._sampling = sampling
         self._request_count = 0
         self._request_prefix = f"{secrets.token_hex(4)}-"
 
@@ -155,11 +169,23 @@ class Handling:
         now = self._clock.now()
         duration_s = now - exchange.started - exchange.waited_s
         exchange.meter.observe(exchange.method, response.status, duration_s)
+        command = exchange.command or command_of(exchange.method, exchange.target)
+        if command is not NO_COMMAND and response.status != _REDIRECT and FORWARDED_BY not in exchange.headers:
+            self._count_command(exchange, command, response, duration_s)
         if response.status >= 500 or duration_s > self._slow_request_s:
-            self._complain(exchange, response, now)
+            self._complain(exchange, command, response, now)
         if response.status == 200 and _deletes_prefix(exchange):
             self._note_deletion(exchange, response, now)
         return response
+
+    def _count_command(self, exchange: Exchange, command: CommandName, response: Response, duration_s: float) -> None:
+        """Count a command at the node that its client has reached, so that the sum over all nodes has it once."""
+        meter = self._command_meters.get(command)
+        if meter is None:
+            meter = self._command_meters[command] = self._metrics.command(command.name, command.kind)
+        meter.observe(response.status, duration_s)
+        if self._sampling.samples:
+            self._sampling.add(exchange, command, response)
 
     def _note_deletion(self, exchange: Exchange, response: Response, now: float) -> None:
         """Log the deletion of a prefix, if it has removed many keys.
@@ -203,8 +229,10 @@ class Handling:
         response.closes = True
         return response
 
-    def _complain(self, exchange: Exchange, response: Response, now: float) -> None:
+    def _complain(self, exchange: Exchange, command: CommandName, response: Response, now: float) -> None:
         fields = _client_fields(exchange)
+        if command is not NO_COMMAND:
+            fields |= _command_fields(exchange, command)
         if _deletes_prefix(exchange):  # A deletion that has timed out may still take effect.
             fields |= _deletion_fields(exchange)
         self._complaints.note(
@@ -228,9 +256,25 @@ def _deletion_fields(exchange: Exchange) -> dict[str, Any]:
     return {"prefix": exchange.parameters.get("prefix"), "token": exchange.grant.name}
 
 
+def _command_fields(exchange: Exchange, command: CommandName) -> dict[str, Any]:
+    """The fields of a log line that say what a request was for.
+
+    Of its first key they have only the folder, and only if more follows. The rest may be a secret, such as a session's.
+    """
+    fields = {"command": command.name}
+    keys = keys_of(exchange)
+    key = keys[0] if keys else exchange.parameters.get("prefix", "")
+    folder = folder_of(key)
+    if folder and folder != key:
+        fields["folder"] = folder[:LOGGED_FOLDER_CHARS_MAX]
+    return fields
+
+
 def _client_fields(exchange: Exchange) -> dict[str, Any]:
     """The fields of a log line that say who has sent the request."""
     fields = {"client": exchange.client()}
     if address := exchange.forwarded_for():
         fields["forwarded_for"] = address
+    if agent := exchange.headers.get(USER_AGENT):
+        fields["client_name"] = decode_name(agent)
     return fields

@@ -19,11 +19,14 @@ lazy from dkv.cli.backup import backup_commands
 lazy from dkv.cli.bulk import bulk_commands
 lazy from dkv.cli.certs import certs_commands
 lazy from dkv.cli.cluster import cluster_commands
+lazy from dkv.cli.du import du_command
 lazy from dkv.cli.history import history_commands
 lazy from dkv.cli.keys import key_commands
 lazy from dkv.cli.lock import lock_command, unlock_command
+lazy from dkv.cli.lock_list import locks_command
 lazy from dkv.cli.restore import offline_commands
 lazy from dkv.cli.tokens import token_commands
+lazy from dkv.cli.top import top_command
 lazy from dkv.cli.txn import txn_command
 lazy from dkv.cli.watch import watch_command
 
@@ -68,7 +71,7 @@ def _key_commands() -> dict[str, click.Command]:
 
 
 def _client_commands() -> dict[str, click.Command]:
-    others = [txn_command, watch_command, lock_command, unlock_command]
+    others = [txn_command, watch_command, lock_command, unlock_command, top_command, du_command, locks_command]
     others += [*history_commands(), *backup_commands(), *token_commands(), *certs_commands()]
     found = [*cluster_commands(), *bulk_commands(), *others, *offline_commands()]
     return _key_commands() | {command.name or "": command for command in found}
@@ -79,6 +82,7 @@ TASKS = {
     "Work with many keys": "ls scan count export import",
     "Coordinate programs": "watch wait lock unlock",
     "Run a cluster": "serve status nodes leader transfer leave remove shards",
+    "See who causes the load": "top du locks",
     "Back up and recover": "history backup restore recover",
     "Control access": "token certs",
 }
@@ -222,6 +226,7 @@ def program() -> None:
     metavar="NAME",
     help="This node's failure domain, such as a host or rack. Each group's replicas are spread across zones.",
 )
+@click.option("--slow-request", metavar="TIME", help="Log the requests that take longer than this. [1s]")
 @click.option("--log-level", metavar="LEVEL", help="debug, info, warning or error. [info]")
 @click.option("--fault-port", metavar="PORT", help="For tests only: a port on 127.0.0.1 that injects faults.")
 @click.option("--link-delay", metavar="TIME", help="For tests only: a delay added to each message from another node.")

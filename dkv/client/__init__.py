@@ -14,8 +14,9 @@ from dkv.client.history import Event, EventType, History
 from dkv.client.kernel.retry import Retry
 from dkv.client.locking.ephemeral import AsyncEphemeral, Ephemeral
 from dkv.client.locking.lock_objects import AsyncLock, Election, Lock
-from dkv.client.locking.locks import Holder, LockState, Revocation
+from dkv.client.locking.locks import HeldLock, Holder, LockState, Revocation
 from dkv.client.mirrors.mirror import AsyncMirror, Mirror
+from dkv.client.observers import FinishedCall
 from dkv.client.requests.arguments import ReadLevel
 from dkv.client.requests.protocol import Answer, Overloaded
 from dkv.client.requests.scans import AsyncScan, Item, Scan
@@ -102,8 +103,10 @@ __all__ = [
     "Ephemeral",
     "Event",
     "EventType",
+    "FinishedCall",
     "Forbidden",
     "Get",
+    "HeldLock",
     "History",
     "HistoryElsewhere",
     "HistoryRule",

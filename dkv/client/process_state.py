@@ -42,6 +42,7 @@ class BlockingState(ProcessState):
         super().__init__(session)
         self.pool = Pool(self.lock)
         self.pool.tls = session.tls
+        self.pool.agent = session.agent
         self.pool.unfinished.is_direct = session.is_direct
         self.admission = Admission()
         self.waits = Waits()

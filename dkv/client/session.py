@@ -8,6 +8,7 @@ Invariant: with ``read_your_writes``, every read asks for a state at least as ne
 from __future__ import annotations
 
 import math
+from collections import ChainMap
 from collections.abc import Callable, Iterable, Sequence
 from copy import copy
 from dataclasses import dataclass
@@ -22,12 +23,13 @@ from dkv.client.kernel.core import Operation
 from dkv.client.kernel.nodes import Nodes, parse_address, parse_addresses
 from dkv.client.kernel.probes import Probes
 from dkv.client.kernel.retry import Retry, limited
-from dkv.client.locking.locks import LockState, read_state
+from dkv.client.locking.locks import PAGE_LOCKS, HeldLock, LockState, list_held, read_state
 from dkv.client.locking.releases import ReleaseQueue
+from dkv.client.observers import Observers, OnCall, program_name
 from dkv.client.outages import Health
 from dkv.client.requests import arguments, calls, scans
 from dkv.client.requests.arguments import Duration
-from dkv.client.requests.calls import Call, Command, Kind
+from dkv.client.requests.calls import Call, Command, Kind, Steps
 from dkv.client.requests.protocol import Answer, Value, find_rest
 from dkv.client.requests.scans import OpenScans, Page, Paging
 from dkv.client.requests.steps import Done
@@ -37,6 +39,7 @@ from dkv.client.transport.trust import Trust, file_of, tls_for
 from dkv.client.waits import GRACE_S
 from dkv.client.watches.watching import MirrorTerms, Watching
 from dkv.errors import BadArgument, DkvError, MembershipRefused
+from dkv.protocol import client_names
 from dkv.slots import HOME, slot_of
 
 if TYPE_CHECKING:
@@ -112,7 +115,12 @@ class Session:
         token: str | None = None,
         ca: Trust = None,
         spreads_reads: bool = False,
+        name: str | None = None,
+        on_call: OnCall | None = None,
     ) -> None:
+        self.name = program_name() if name is None else arguments.text("name", name)
+        self.agent = client_names.encode_name(self.name)
+        self.observers = Observers(on_call)
         given = [addresses] if isinstance(addresses, str) else list(addresses)
         self.access = Access(token)
         listed = parse_addresses(addresses) if isinstance(addresses, str) else given
@@ -165,9 +173,10 @@ class Session:
 
         Call this before the first request. The two sessions then share the access token, including later replacements
         of it. This session also adopts the members that ``other`` learns. All helpers of ``other`` share one set of
-        queues for releasing locks and ephemeral keys.
+        queues for releasing locks and ephemeral keys, and report to its observers.
         """
         self.access = other.access
+        self.observers = other.observers
         self.probes = Probes(self.nodes, self.access.headers, known_ip_addresses)
         self._releases = other._releases_in_threads
         self._owner_probes = other.probes
@@ -199,6 +208,8 @@ class Session:
             "token": self.access.token,
             "ca": ca,
             "spread_reads": self.nodes.spreads_reads,
+            "name": self.name,
+            "on_call": self.observers.on_call,
         }
 
     def get(self, key: str, level: str | None, *, meta: bool = False) -> Call[Answer]:
@@ -252,6 +263,16 @@ class Session:
         index.
         """
         return self._up_to_date(read_state(name, level or self._level))
+
+    def held_locks(self, prefix: str, level: str | None) -> Steps[list[HeldLock]]:
+        """Read the held locks page by page. Each page has the session's timeout, and is as fresh as a get."""
+        found: list[HeldLock] = []
+        while True:
+            call = list_held(prefix, found[-1].name if found else "", level or self._level)
+            page = yield self._up_to_date(call), self.timeout_s
+            found += page
+            if len(page) < PAGE_LOCKS:
+                return found
 
     def txn(self, txn: Txn[Any], idempotent: bool | None) -> Call[tuple[bool, list[Answer]]]:
         """Build a transaction, with a new idempotency id if it writes."""
@@ -339,7 +360,7 @@ class Session:
             self._rng,
             now=now,
             first_s=max(first_s, 0.0 if mirror is None else mirror.first_s),
-            headers=self.access.headers,
+            headers=ChainMap(self.access.headers, {client_names.HEADER: self.agent} if self.agent else {}),
             key=key,
             mirror=mirror,
             health=health,

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 
     from dkv.client.history import History
     from dkv.client.kernel.retry import Retry
+    from dkv.client.observers import OnCall
     from dkv.client.requests.arguments import Duration, ReadLevel
     from dkv.client.transport.trust import Trust
 
@@ -47,6 +48,8 @@ class Settings(TypedDict, total=False):
     token: str | None
     ca: Trust
     spread_reads: bool
+    name: str | None
+    on_call: OnCall | None
 
 
 class Configured[S: ProcessState]:
@@ -113,7 +116,9 @@ class Configured[S: ProcessState]:
     def _unbound(self) -> Self:
         """Make a client with the same addresses and access, which belongs to no cluster yet."""
         session = self._session
-        client: Self = _base_of(type(self))(session.nodes.given, session.timeout_s, clock=self._clock, ca=session.tls)
+        client: Self = _base_of(type(self))(
+            session.nodes.given, session.timeout_s, clock=self._clock, ca=session.tls, name=session.name
+        )
         client._session.share_access(session)
         return client
 

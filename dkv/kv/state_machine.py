@@ -55,6 +55,7 @@ from dkv.kv.rows import MERGE_STEP, Rows, hash_row, rehashed
 from dkv.kv.sharded.entries import ShardBlock
 from dkv.kv.sharded.key_sets import anchor_slot
 from dkv.kv.sharded.state import REFUSED, Shard
+from dkv.kv.sizes import StoredFolder, read_sizes
 from dkv.kv.stored_page import StoredPage
 from dkv.kv.structs import Answer, Page, Query
 from dkv.kv.versions import names, recording
@@ -471,6 +472,10 @@ class KeyValue:
         counting after that key. See ``pages.count_keys``.
         """
         return count_keys(prefix, after, self._rows, self.clock_ms, view, self._visible)
+
+    def sizes(self, prefix: str, token: str, *, of_versions: bool) -> tuple[list[StoredFolder], str | None]:
+        """Read one page of the sizes of the folders below ``prefix``. See ``sizes.read_sizes``."""
+        return read_sizes(prefix, token, self._rows, self._visible, of_versions=of_versions)
 
     @property
     def _visible(self) -> bytes:

@@ -60,6 +60,21 @@ class RouteMeter:
         self.durations.observe(duration_s)
 
 
+class CommandMeter:
+    """Counts and times the requests of one command, such as ``get``. ``counts`` is by HTTP status."""
+
+    __slots__ = ("counts", "durations")
+
+    def __init__(self) -> None:
+        self.counts: dict[int, int] = {}
+        self.durations = Distribution()
+
+    def observe(self, status: int, duration_s: float) -> None:
+        """Count one answered request."""
+        self.counts[status] = self.counts.get(status, 0) + 1
+        self.durations.observe(duration_s)
+
+
 class QueueMeter:
     """The metrics of the queues in which large requests wait.
 

@@ -5,8 +5,8 @@ because they take locks and cost 3 µs per request.
 Current values, such as the Raft term, are fetched together as one ``Figures`` object. Counts and current values are
 converted to metric families only during a scrape, and the module ``exposition`` formats them.
 
-Invariant: each ``Distribution`` (histogram) is updated by only one thread. The number of histograms is kept to about
-20, since each adds 17 lines to a scrape.
+Invariant: each ``Distribution`` (histogram) is updated by only one thread. The number of histograms is kept to a few
+dozen, since each adds 17 lines to a scrape. A route or a command has none until it is used.
 """
 
 import platform
@@ -17,7 +17,7 @@ import msgspec
 
 from dkv.runtime import exposition
 from dkv.runtime.connection_errors import ConnectionErrors
-from dkv.runtime.counters import Distribution, QueueMeter, RouteMeter
+from dkv.runtime.counters import CommandMeter, Distribution, QueueMeter, RouteMeter
 from dkv.runtime.exposition import Family, Kind
 
 
@@ -259,6 +259,8 @@ class Metrics:
         self._build = (version, platform.python_version())
         self._round_trips: dict[str, Distribution] = {}
         self._routes: dict[str, RouteMeter] = {}
+        self._commands: dict[tuple[str, ...], CommandMeter] = {}
+        self._connections: Callable[[], int] = int
         self._in_flight: Callable[[], int] = int
         self._watchers: Callable[[], int] = int
         self._figures: Callable[[], Figures] = Figures
@@ -277,6 +279,14 @@ class Metrics:
         directly.
         """
         return self._routes.setdefault(template, RouteMeter(template))
+
+    def command(self, name: str, kind: str) -> CommandMeter:
+        """Return the metrics of a command that reads or writes (``kind``). The caller may store and update them."""
+        return self._commands.setdefault((name, kind), CommandMeter())
+
+    def watch_connections(self, source: Callable[[], int]) -> None:
+        """Set the function that gives the number of open HTTP connections, at each scrape."""
+        self._connections = source
 
     def watch_in_flight(self, source: Callable[[], int]) -> None:
         """Set the function that gives the number of HTTP requests in progress, at each scrape."""
@@ -306,6 +316,7 @@ class Metrics:
         yield Family("info", "dkv_build", "What runs here.", {self._build: 1}, ("version", "python"))
         yield from self._delay_families()
         yield from self._http_families()
+        yield from self._command_families()
         yield from self._process.families()
         yield from _figure_families(self._figures())
 
@@ -352,6 +363,7 @@ class Metrics:
         )
         yield from _of(self, (), _REQUEST_COUNTERS)
         yield _single("gauge", "dkv_http_requests_in_flight", "HTTP requests that are being served.", self._in_flight())
+        yield _single("gauge", "dkv_http_connections", "Open HTTP connections, without watches.", self._connections())
         yield _single("gauge", "dkv_http_watchers", "Clients that watch keys.", self._watchers())
         yield _labelled(
             "histogram",
@@ -360,6 +372,15 @@ class Metrics:
             "route",
             {meter.template: meter.durations for meter in used},
         )
+
+    def _command_families(self) -> Iterator[Family]:
+        meters = self._commands.items()
+        counts = {(*labels, str(status)): count for labels, meter in meters for status, count in meter.counts.items()}
+        text = "Commands answered, by any route. A forwarded one counts only at the node that its client reached."
+        yield Family("counter", "dkv_commands", text, counts, ("command", "kind", "code"))
+        durations = {labels: meter.durations for labels, meter in meters}
+        text = "Commands, from their header to their reply, without waits for a key or a lock."
+        yield Family("histogram", "dkv_command_duration_seconds", text, durations, ("command", "kind"))
 
 
 def _named(families: Iterable[Family], names: Collection[str]) -> Iterator[Family]:

@@ -19,6 +19,7 @@ from dkv.kv.sharded.key_sets import KeySet
 from dkv.kv.sharded.migration import with_time_left
 from dkv.kv.state_machine import KeyValue
 from dkv.kv.structs import Page, Query
+from dkv.protocol.du import SizesPage
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import GroupId
 from dkv.runtime.clock import NEVER
@@ -29,6 +30,7 @@ from dkv.slots import SLOTS
 from dkv.store.contract import InspectReply, Scan, ScanReply, elsewhere
 from dkv.store.cursors import NO_CUT, Cursor, Held, Position, decode_cursor, encode_cursor, fingerprint
 from dkv.store.scans import AGAIN, Scans, next_token, query_of
+from dkv.store.sizes import SizesQuery, check_group, sizes_page
 
 SPARE_KEYS: Final = 12
 """The number of extra keys that a scan requests from each Raft group, so that it rarely has to ask a second time.
@@ -97,6 +99,12 @@ class Counted(msgspec.Struct, frozen=True, array_like=True):
     version: StateVersion
 
 
+class ReadSizes(GroupRequest, frozen=True):
+    """Asks a group for one page of the sizes of its folders."""
+
+    query: SizesQuery
+
+
 class ReadHeld(GroupRequest, frozen=True):
     """Asks a group for a page of the state that it keeps for a snapshot scan under the id ``number``."""
 
@@ -144,6 +152,7 @@ class ShardedScans:
         self._unsharded = unsharded
         routing.rpc.serve(ReadPage, self._read_page)
         routing.rpc.serve(CountKeys, self._count_keys)
+        routing.rpc.serve(ReadSizes, self._read_sizes)
         routing.rpc.serve(ReadHeld, self._read_held)
         routing.rpc.serve(LetGo, self._let_go)
 
@@ -173,6 +182,11 @@ class ShardedScans:
 
     def page_bytes(self, scan: Scan) -> int:
         return self._unsharded.page_bytes(scan, [local.replica.machine for local in self._routing.local.values()])
+
+    async def sizes(self, query: SizesQuery, *, deadline: float) -> SizesPage:
+        """Read one page of the sizes of folders from a replica of the query's group, if possible from this node's."""
+        check_group(query, self._routing.table.groups)
+        return await self._routing.ask(ReadSizes(query.group, query), SizesPage, deadline, repeats=True, nearby=True)
 
     async def count(self, scan: Scan, *, deadline: float) -> InspectReply:
         """Count the keys with the scan's prefix, by adding up the counts of all Raft groups.
@@ -292,6 +306,10 @@ class ShardedScans:
             return Counted(count, None, version)
         machine, version = await readable()
         return Counted(*machine.count_from(request.prefix, request.after), version)
+
+    async def _read_sizes(self, request: ReadSizes, deadline: float) -> SizesPage:
+        local = await self._snapshot_reads.readable(request.group, KeySet(), Freshness(), deadline)
+        return sizes_page(local.replica.machine, request.query, self._routing.table.groups)
 
     async def _read_held(self, request: ReadHeld, deadline: float) -> Page:
         local = self._routing.hosted(request.group)

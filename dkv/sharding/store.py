@@ -22,6 +22,7 @@ from dkv.kv.sharded import votes
 from dkv.kv.sharded.entries import Branch
 from dkv.kv.sharded.key_sets import key_set_of
 from dkv.kv.versions.notes import Retentions
+from dkv.protocol.du import SizesPage
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import GroupId, Ticket
 from dkv.raft.waiters import Waiter, Waiters
@@ -38,6 +39,7 @@ from dkv.slots import slot_of
 from dkv.store.contract import Inspector, InspectReply, ReadReply, Scan, ScanReply, View
 from dkv.store.group import GroupStore
 from dkv.store.locks import LockWaiters
+from dkv.store.sizes import SizesQuery
 
 SPLIT_SPARE_SHARE: Final = 0.2
 """The fraction of a request's remaining time that is held in reserve when a batch is split among Raft groups.
@@ -364,6 +366,10 @@ class ShardedStore:
         """
         ahead_ms = self._home.store.time_ms() - time_ms
         return [replace(row, expires_ms=row.expires_ms + ahead_ms) if row and row.expires_ms else row for row in rows]
+
+    async def sizes(self, query: SizesQuery, *, deadline: float) -> SizesPage:
+        self._revocation.check()
+        return await self._scans.sizes(query, deadline=deadline)
 
     async def count(self, scan: Scan, *, deadline: float) -> InspectReply:
         self._revocation.check()

@@ -16,10 +16,12 @@ from dkv.kv.state_machine import KeyValue
 from dkv.kv.stored_page import StoredPage
 from dkv.kv.structs import Page
 from dkv.kv.versions.notes import Retentions
+from dkv.protocol.du import SizesPage
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import GroupId, Ticket
 from dkv.raft.waiters import Waiter
 from dkv.store.locks import LockWaiters
+from dkv.store.sizes import SizesQuery
 
 
 class View(msgspec.Struct, frozen=True, gc=False):
@@ -236,6 +238,10 @@ class Keys(Protocol):
 
     async def scan(self, scan: Scan, *, deadline: float) -> ScanReply:
         """Read a page of keys in order, from one state."""
+        ...
+
+    async def sizes(self, query: SizesQuery, *, deadline: float) -> SizesPage:
+        """Read one page of the sizes of the folders in one Raft group."""
         ...
 
     async def count(self, scan: Scan, *, deadline: float) -> InspectReply:

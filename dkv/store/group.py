@@ -24,6 +24,7 @@ from dkv.kv.properties import FREEING, URGENT
 from dkv.kv.state_machine import KeyValue
 from dkv.kv.versions.notes import Retentions
 from dkv.protocol import invitations, marks
+from dkv.protocol.du import SizesPage
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import GroupId, Ticket
 from dkv.raft.host import Host, Phase
@@ -40,6 +41,7 @@ from dkv.store.kept import KeptPrefixes
 from dkv.store.locks import LockWaiters
 from dkv.store.quota import KEY_OVERHEAD_BYTES, Quota, grows
 from dkv.store.scans import Scans
+from dkv.store.sizes import SizesQuery
 from dkv.store.tickets import (
     EntryTicket,
     LogRead,
@@ -243,6 +245,9 @@ class GroupStore:
 
     def locks(self) -> LockWaiters:
         return self._locks
+
+    async def sizes(self, query: SizesQuery, *, deadline: float) -> SizesPage:
+        return await self.scans.sizes(query, deadline=deadline)
 
     async def count(self, scan: Scan, *, deadline: float) -> InspectReply:
         return await self.scans.count(scan, deadline=deadline)

@@ -19,12 +19,14 @@ from dkv.kv.read_views import ReadView
 from dkv.kv.state_machine import KeyValue
 from dkv.kv.stored_page import StoredPage
 from dkv.kv.structs import Page, Query
+from dkv.protocol.du import SizesPage
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import GroupId
 from dkv.runtime.clock import Clock
 from dkv.store.contract import HeldElsewhere, Inspector, InspectReply, Scan, ScanReply, elsewhere
 from dkv.store.cursors import Cursor, FolderCursor, Held, Position, decode_cursor, encode_cursor, fingerprint
 from dkv.store.long_counts import LongCounts
+from dkv.store.sizes import SizesQuery, check_group, sizes_page
 
 HOLDS_MAX = 8
 """The maximum number of snapshots that one ``HeldStates`` keeps for scans at once.
@@ -226,6 +228,18 @@ class Scans:
             return 0
         query = query_of(scan, None if scan.token is None else decode_cursor(scan.token, self._cluster))
         return min(sum([_page_bytes(machine, query) for machine in machines]), PAGE_BYTES_MAX)
+
+    async def sizes(self, query: SizesQuery, *, deadline: float) -> SizesPage:
+        """Read one page of the sizes of folders. Implements ``Keys.sizes``."""
+        check_group(query, (self._group,))
+
+        def inspector(machine: KeyValue) -> SizesPage:
+            if machine.shard is not None:
+                raise elsewhere()
+            return sizes_page(machine, query, (self._group,))
+
+        page: SizesPage = (await self._store.inspect(inspector, Level.LINEARIZABLE, deadline=deadline)).value
+        return page
 
     async def count(self, scan: Scan, *, deadline: float) -> InspectReply:
         """Count the keys with the scan's prefix, at the scan's consistency level. Implements ``Keys.count``."""

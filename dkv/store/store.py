@@ -11,10 +11,12 @@ from typing import Final, NoReturn
 from dkv.errors import NotReady
 from dkv.kv.commands import Command, Result, Row
 from dkv.kv.versions.notes import Retentions
+from dkv.protocol.du import SizesPage
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import GroupId, Ticket
 from dkv.store.contract import Inspector, InspectReply, Keys, ReadReply, Scan, ScanReply, View
 from dkv.store.locks import LockWaiters
+from dkv.store.sizes import SizesQuery
 
 _NO_ROWS: Final[Mapping[str, Row]] = {}
 
@@ -133,6 +135,9 @@ class NotReadyStore:
         min_index: int = 0,
         freshness_s: float | None = None,
     ) -> InspectReply:
+        self._refuse()
+
+    async def sizes(self, query: SizesQuery, *, deadline: float) -> SizesPage:
         self._refuse()
 
     async def count(self, scan: Scan, *, deadline: float) -> InspectReply:

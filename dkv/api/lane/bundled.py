@@ -15,7 +15,7 @@ from dkv.api.forwarding.bundle_format import Answer, Answers, Bundle, Write
 from dkv.api.guard import Guard, UnknownToken
 from dkv.api.handling import Handling
 from dkv.api.lane.hot import may_succeed_alone
-from dkv.api.plans import BY_KEY, COMMAND, COMMAND_TARGET, KEY_PREFIX, WritePlan
+from dkv.api.plans import BY_KEY, COMMAND, COMMAND_TARGET, KEY_PREFIX, WritePlan, plan_request
 from dkv.api.response import Response
 from dkv.api.routes.kv import KeyValueRoutes
 from dkv.errors import AnswerLost, DkvError
@@ -126,7 +126,7 @@ class BundledRoutes:
         self._guard.identify(exchange)
         method = BY_KEY.get(exchange.method, COMMAND)
         exchange.parse_parameters(method.parameters)
-        plan = method.plan(exchange, exchange.content or b"")
+        plan = plan_request(exchange, method, exchange.content or b"")
         assert isinstance(plan, WritePlan), "a node has bundled a request that is no write"
         exchange.plan = plan
         queue = self._kv.queue_of(plan, exchange.bundle.group, is_log_read=False)

@@ -9,7 +9,7 @@ from dkv.api.bodies import CommandBody, DeleteBody, DeletedBody, DetailedReply, 
 from dkv.api.openapi.document import OperationDoc
 from dkv.api.plans import BY_KEY, COMMAND, WATCH
 from dkv.api.response import BYTES, EVENTS, HTML, JSON, TEXT
-from dkv.api.routes import history, locks, scans, shards, tokens, txn, waits
+from dkv.api.routes import history, locks, scans, shards, tokens, top, txn, waits
 from dkv.api.routes.admin import TransferRequest
 from dkv.directory import JoinAnswer, JoinRequest
 from dkv.errors import (
@@ -40,6 +40,8 @@ from dkv.errors import (
 from dkv.placement.orders import MoveOrder, SettingsOrder
 from dkv.protocol import changes
 from dkv.protocol.auth import Rights
+from dkv.protocol.du import SizesPage
+from dkv.protocol.top import TopSample
 from dkv.slots import SLOTS
 
 
@@ -127,6 +129,19 @@ KEYS: Final[Mapping[str, OperationDoc]] = {
         answer=scans.CountBody,
         answered={"counted": {"count": 3}},
         errors=(*READ, UpgradePending),
+    ),
+    "GET /v1/du": OperationDoc(
+        id="measureFolders",
+        tag="Keys",
+        summary="The keys and memory of each folder below a prefix, page by page",
+        detail="A folder ends at `/` or `:`. Add up the pages of all `groups`, with and without `history`.",
+        parameters=scans.DU_PARAMETERS,
+        headers=("X-DKV-Timeout",),
+        answer=SizesPage,
+        answered={
+            "last page": {"sizes": [{"name": "app/", "count": 3, "memory_bytes": 520}], "next": None, "groups": [1]}
+        },
+        errors=READ,
     ),
     "GET /v1/wait/{key}": OperationDoc(
         id="waitForKey",
@@ -237,7 +252,7 @@ LOCKS: Final[Mapping[str, OperationDoc]] = {
         parameters=locks.LIST_PARAMETERS,
         headers=READS,
         answer=locks.LocksReply,
-        answered={"one": {"locks": [_HELD]}},
+        answered={"one": {"locks": [{**_HELD, "waiting": 1, "waiters": ["host 2"]}]}},
         errors=READ,
     ),
     "GET /v1/locks/{lock}": OperationDoc(
@@ -305,7 +320,38 @@ LOCKS: Final[Mapping[str, OperationDoc]] = {
     ),
 }
 
+_RATES: Final = {
+    "requests_per_s": 40.0,
+    "reads_per_s": 40.0,
+    "writes_per_s": 0.0,
+    "errors_per_s": 0.0,
+    "bytes_per_s": 3600.0,
+}
+
 CLUSTER: Final[Mapping[str, OperationDoc]] = {
+    "GET /v1/top": OperationDoc(
+        id="sampleLoad",
+        tag="Cluster",
+        summary="The busiest clients, commands, keys and folders of all nodes; for admins",
+        detail="The answer comes when the sample has ended. A forwarded request counts once, for its real client.",
+        parameters=top.PARAMETERS,
+        answer=TopSample,
+        answered={
+            "one client": {
+                "time_s": 2.0,
+                "nodes": ["n1", "n2"],
+                "missing": [{"node": "n3", "reason": "it did not answer"}],
+                "total": _RATES,
+                "uncounted_per_s": 0.0,
+                "clients": [
+                    {**_RATES, "name": "web.py", "token": "shop", "address": "10.0.0.7", "connections": 4, "watches": 1}
+                ],
+                "commands": [{**_RATES, "name": "get"}],
+                "keys": [{**_RATES, "name": "shop/prices"}],
+                "folders": [{**_RATES, "name": "shop/"}],
+            }
+        },
+    ),
     "GET /nodes": OperationDoc(
         id="listNodes",
         tag="Cluster",

@@ -15,7 +15,7 @@ from dkv.api.admission.limits import LOGGED_VALUE_BYTES_MAX, Limits
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import TRANSFER_ENCODING, Exchange
 from dkv.api.guard import Guard, check_commands
-from dkv.api.plans import BY_KEY, COMMAND, KEY_PREFIX, Method, Plan, ReadPlan, WatchPlan, WritePlan
+from dkv.api.plans import BY_KEY, COMMAND, KEY_PREFIX, Method, Plan, ReadPlan, WatchPlan, WritePlan, plan_request
 from dkv.api.replies import (
     PLAIN,
     batch_replies,
@@ -109,7 +109,7 @@ class KeyValueRoutes:
             if (job := job_of(exchange, body)) is not None:
                 await exchange.wait_for_share(self._bulk, job, self._timeout_s)
             self._guard.renew_grant(exchange)
-            plan = method.plan(exchange, body)
+            plan = plan_request(exchange, method, body)
             assert not isinstance(plan, WatchPlan), "a request that is not a watch got a watch's plan"
             if (job := self.job_of_read(plan)) is not None:
                 await exchange.wait_for_share(self._bulk, job, self._timeout_s)

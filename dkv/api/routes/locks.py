@@ -67,6 +67,9 @@ lock, the node passes the lock to the next waiter at once. A lock that is grante
 PAGE_LOCKS_MAX: Final = 1000
 """The maximum number of locks in one request or reply. They take about 100 KB."""
 
+PAGE_WAITERS_MAX: Final = 10_000
+"""The maximum number of waiters' labels in one reply. They take up to 2.5 MB. Beyond that, long queues are cut."""
+
 REPLY_MARGIN_S: Final = 0.05
 """A wait for a lock ends this much before the request's timeout, so that the client gets ``LOCKED`` and can ask again,
 instead of timing out.
@@ -92,10 +95,16 @@ class LockReply(msgspec.Struct, gc=False):
     waiting: int
 
 
+class ListedLock(LockReply, gc=False, omit_defaults=True):
+    """A lock that is held. If clients wait for it, ``waiters`` has their labels, in the order of their turns."""
+
+    waiters: list[str] = []
+
+
 class LocksReply(msgspec.Struct, gc=False):
     """The locks that are held, in the order of their names."""
 
-    locks: list[LockReply]
+    locks: list[ListedLock]
 
 
 class FreedReply(msgspec.Struct, gc=False):
@@ -237,8 +246,17 @@ class LockRoutes:
             min_index=exchange.min_index(),
         )
         self._guard.check_read(exchange, (prefix,))
-        body = encode(LocksReply([self._reply(name, lock) for name, lock in inspected.value]))
+        body = encode(LocksReply(self._listed(inspected.value)))
         return self._envelope.reply(exchange, body, index=inspected.index, level=inspected.level)
+
+    def _listed(self, held: list[tuple[str, Lock]]) -> list[ListedLock]:
+        """Describe the locks without the ids of their clients, since whoever knows an id can release its lock."""
+        queues = [lock.waiting for _, lock in held if lock.waiting]
+        shown = None if sum(map(len, queues)) <= PAGE_WAITERS_MAX else PAGE_WAITERS_MAX // len(queues)
+        return [
+            ListedLock(name, self._holder(lock), len(lock.waiting), [claim.label for claim in lock.waiting[:shown]])
+            for name, lock in held
+        ]
 
     def _reply(self, name: str, lock: Lock | None) -> LockReply:
         return LockReply(name, None, 0) if lock is None else LockReply(name, self._holder(lock), len(lock.waiting))

@@ -1,6 +1,6 @@
 """The routes of ``/v1/kv``: GET lists keys in order, page by page, and DELETE deletes all keys with a prefix.
 
-``GET /v1/count`` counts them.
+``GET /v1/count`` counts them, and ``GET /v1/du`` measures their folders.
 """
 
 from base64 import b64encode
@@ -30,8 +30,11 @@ from dkv.kv.pages import PAGE_KEYS_MAX
 from dkv.kv.stored_page import StoredPage
 from dkv.kv.structs import Page
 from dkv.kv.versions.recording import DELETED_BYTES_MAX, DELETED_KEYS_MAX
+from dkv.protocol import du
 from dkv.runtime.memory import format_size
+from dkv.slots import HOME
 from dkv.store.contract import Scan
+from dkv.store.sizes import SizesQuery
 from dkv.store.store import Store
 
 PARAMETERS: Final = frozenset(
@@ -39,6 +42,8 @@ PARAMETERS: Final = frozenset(
 )
 
 COUNT_PARAMETERS: Final = frozenset({"prefix", "level", "freshness"})
+
+DU_PARAMETERS: Final = frozenset({"prefix", "group", "history", "token"})
 
 DELIMITER_CHARS_MAX: Final = 16
 """The maximum length of a scan's delimiter, such as "/" or "::".
@@ -105,7 +110,22 @@ class ScanRoutes:
         return [
             Resource(KEYS_TARGET, {"GET": self._get, "DELETE": self._delete}, need=Need.TOKEN),
             Resource("/v1/count", {"GET": self._count}, need=Need.TOKEN),
+            Resource(du.PATH, {"GET": self._sizes}, need=Need.TOKEN),
         ]
+
+    async def _sizes(self, exchange: Exchange) -> Response:
+        exchange.parse_parameters(DU_PARAMETERS)
+        group = exchange.integer("group")
+        query = SizesQuery(
+            group=HOME if group is None else group,
+            prefix=exchange.parameters.get("prefix", ""),
+            token=exchange.parameters.get("token", ""),
+            of_versions=exchange.flag("history"),
+        )
+        await exchange.wait_for_share(self._bulk, costs.of_reply(PAGE_KEYS_MAX, 0), self._timeout_s)
+        page = await self._store.keys.sizes(query, deadline=exchange.deadline(self._timeout_s))
+        self._guard.check_read(exchange, (query.prefix,))
+        return self._envelope.reply(exchange, _encode(page))
 
     async def _count(self, exchange: Exchange) -> Response:
         exchange.parse_parameters(COUNT_PARAMETERS)

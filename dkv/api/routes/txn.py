@@ -44,6 +44,7 @@ from dkv.kv.batches import BATCH_COMMANDS_MAX, validate_request
 from dkv.kv.commands import REVISION_MAX, Code, Command, Op, Result
 from dkv.kv.transactions import TXN_OPERATIONS_MAX, Compare, CompareTarget, Relation, Transaction, command_of
 from dkv.notation import quoted
+from dkv.protocol.command_names import READING_TXN
 from dkv.protocol.levels import Level
 from dkv.raft.waiters import FutureTicket
 from dkv.store.contract import ReadReply
@@ -212,6 +213,9 @@ class TxnRoutes:
         await exchange.wait_for_share(self._bulk, costs.of_body(body, is_single=False), self._timeout_s)
         transaction, command = parse_txn(body, exchange.header(IDEMPOTENCY_KEY) or "", has_replies)
         commands = [*transaction.then, *(transaction.otherwise or ())]
+        exchange.commands = commands
+        if all(each.op is Op.GET for each in commands):
+            exchange.command = READING_TXN
         await exchange.wait_for_share(self._bulk, job_of_gets(self._store, commands), self._timeout_s)
         self._guard.renew_grant(exchange)
         if not exchange.grant.is_admin:

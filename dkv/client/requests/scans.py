@@ -105,7 +105,7 @@ def delete_prefix(prefix: str, id: str) -> Call[int]:
     """Delete all keys that begin with ``prefix``. The result is their number. An empty ``id`` is not sent."""
     if not arguments.text("prefix", prefix):
         raise BadArgument("The prefix is empty, and so would mean every key; nothing was sent.")
-    request = Request("DELETE", f"/v1/kv?{_query(prefix=prefix)}", headers={"Idempotency-Key": id} if id else {})
+    request = Request("DELETE", f"/v1/kv?{query_text(prefix=prefix)}", headers={"Idempotency-Key": id} if id else {})
     return Call(
         request,
         lambda reply: _parse_deleted(reply).deleted,
@@ -122,7 +122,7 @@ class _Count(msgspec.Struct, frozen=True):
 
 def count(prefix: str, level: str) -> Call[int]:
     """Count the keys that begin with ``prefix``."""
-    query = _query(prefix=arguments.text("prefix", prefix), level=arguments.text("level", level))
+    query = query_text(prefix=arguments.text("prefix", prefix), level=arguments.text("level", level))
     parse = parser(_Count)
     return Call(
         Request("GET", f"/v1/count?{query}"),
@@ -132,7 +132,8 @@ def count(prefix: str, level: str) -> Call[int]:
     )
 
 
-def _query(**parameters: str | int) -> str:
+def query_text(**parameters: str | int) -> str:
+    """Encode the query of a request about a prefix. Raises ``BadArgument``."""
     try:
         return urlencode(parameters, errors="strict")
     except UnicodeEncodeError as error:
@@ -188,14 +189,14 @@ class Paging[T]:
 
     def closing(self) -> Call[Page]:
         """Build the smallest request that makes the node drop the scan's snapshot."""
-        path = f"/v1/kv?{_query(token=self._query['token'], limit=1, keys=1, last=1)}"
+        path = f"/v1/kv?{query_text(token=self._query['token'], limit=1, keys=1, last=1)}"
         return Call(Request("GET", path), partial(parse_page, keys_only=True), kind=Kind.SNAPSHOT)
 
     def call(self, level: str) -> Call[Page]:
         """Build the request for the next page. ``level`` is used unless the scan has its own."""
         level = self._level or level
         parse = partial(parse_page, keys_only="keys" in self._query)
-        request = Request("GET", f"/v1/kv?{_query(**self._query, level=level)}")
+        request = Request("GET", f"/v1/kv?{query_text(**self._query, level=level)}")
         kind = Kind.SNAPSHOT if self.snapshot else Kind.SCAN
         return Call(request, parse, at_leader=level in LEADER_LEVELS, kind=kind)
 

@@ -6,7 +6,7 @@ import httptools
 
 from dkv.client.interruptions import unwrapped
 from dkv.client.requests.protocol import REPLY_BYTES_MAX, Reply, Request
-from dkv.protocol import invitations
+from dkv.protocol import client_names, invitations
 
 HEAD_BYTES_MAX: Final = 1024 * 1024
 """The size limit for a reply's status line and headers. A node sends a few hundred bytes. The limit is larger than what
@@ -28,9 +28,12 @@ Looking a name up here is cheaper than decoding it, converting it to lower case 
 
 
 class Target:
-    """A node's address, split into host, port and path prefix. Raises ``UnicodeError`` for an invalid host name."""
+    """A node's address, split into host, port and path prefix. Raises ``UnicodeError`` for an invalid host name.
 
-    def __init__(self, node: str, is_tls: bool = False) -> None:
+    If ``agent`` is given, each request to this target has it as its ``User-Agent``. It must be encoded already.
+    """
+
+    def __init__(self, node: str, is_tls: bool = False, agent: str = "") -> None:
         authority, slash, path = node.partition("/")
         host, _, port = authority.rpartition(":")
         self.host = host.strip("[]")
@@ -40,6 +43,7 @@ class Target:
         """The ``Host`` header. A default port is left out, since load balancers compare this text with a host name."""
         self.prefix = slash + path
         """The prefix of every path, if a proxy serves the nodes under one."""
+        self.agent_line = f"{client_names.HEADER}: {agent}\r\n" if agent else ""
 
 
 def encoded(target: Target, request: Request, more: str = "") -> bytes:
@@ -53,7 +57,7 @@ def encoded(target: Target, request: Request, more: str = "") -> bytes:
         f"Host: {target.header}\r\nContent-Length: {len(request.body)}\r\n{lines}"
     )
     assert head.count("\n") == len(headers) + 3, f"a line break inside a header: {head!r}"
-    return f"{head}{more}\r\n".encode("latin-1") + request.body
+    return f"{head}{target.agent_line}{more}\r\n".encode("latin-1") + request.body
 
 
 def _feed(parser: httptools.HttpResponseParser, data: bytes) -> Exception | None:

@@ -1,0 +1,1 @@
+"""``GET /v1/top``: samples who sends which requests, while somebody asks."""
