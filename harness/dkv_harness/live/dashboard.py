@@ -8,9 +8,10 @@ from enum import StrEnum
 
 import msgspec
 
+from dkv.protocol.top import TopSample
 from dkv_harness.cluster.views.columns import NodeRow, node_row
 from dkv_harness.cluster.views.placement import Placement
-from dkv_harness.live.meters import Pace, Traffic
+from dkv_harness.live.meters import Pace, StoreSize, Traffic
 from dkv_harness.live.polls import FeedEntry, Gap, Leadership, Period, Poll
 from dkv_harness.live.throughput import Step
 from dkv_harness.runtime.terminal import duration
@@ -115,6 +116,9 @@ class Dashboard(msgspec.Struct, frozen=True):
     fault_names: tuple[str, ...] = ()
     can_cut: bool = False
     traffic: Traffic = Traffic()
+    clients: TopSample | None = None
+    """The clients as ``dkv top`` shows them, or None if no node has given a sample."""
+    store: StoreSize | None = None
     watched: tuple[Period, ...] = ()
     """The recent times in which the cluster was polled. Between two of them, the monitor hung."""
     reigns: tuple[Leadership, ...] = ()

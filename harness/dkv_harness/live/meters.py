@@ -6,7 +6,7 @@ therefore off by at most a factor of two. It is usually much closer, because it 
 
 import re
 from collections import Counter, defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
 
@@ -15,7 +15,9 @@ import msgspec
 Buckets = Mapping[float, float]
 """A cumulative histogram: for each upper bound in seconds, the number of durations at or below it."""
 
-OPERATORS = frozenset({"/status", "/nodes", "/hashkv", "/metrics", "/livez", "/readyz", "/leader", "/v1/shards"})
+OPERATORS = frozenset(
+    {"/status", "/nodes", "/hashkv", "/metrics", "/livez", "/readyz", "/leader", "/v1/shards", "/v1/top"}
+)
 """The routes that the harness itself calls, which do not count as clients' traffic."""
 ROUND_S = 2.0
 """The interval between two readings of the nodes' metrics. All nodes are read at each multiple of this interval."""
@@ -24,6 +26,10 @@ _REQUESTS = "dkv_http_requests_total{"
 _DURATIONS = "dkv_http_request_duration_seconds_bucket{"
 _COMMITS = "dkv_raft_commit_duration_seconds_bucket{"
 _FORWARDED = "dkv_http_bundled_writes_total "
+_COMMANDS = "dkv_command_duration_seconds_bucket{"
+_KEYS = ("dkv_group_keys{", "dkv_kv_keys ")
+_MEMORY = "dkv_kv_memory_bytes "
+_MEMORY_LIMIT = "dkv_kv_memory_limit_bytes "
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,6 +38,9 @@ class Meters:
 
     ``requests`` is keyed by (route, method, status code), and ``durations`` by route. ``forwarded_writes`` counts the
     writes that other nodes forwarded to this node. Such a write is counted in the ``requests`` of both nodes.
+
+    ``commands`` has the durations of all commands by their kind, "read" or "write". ``keys`` is by Raft group, and has
+    the sum of the node's groups under "".
     """
 
     at_s: float
@@ -39,6 +48,10 @@ class Meters:
     durations: Mapping[str, Buckets] = field(default_factory=dict)
     commits: Buckets = field(default_factory=dict)
     forwarded_writes: float = 0.0
+    commands: Mapping[str, Buckets] = field(default_factory=dict)
+    keys: Mapping[str, int] = field(default_factory=dict)
+    memory_bytes: int = 0
+    memory_limit_bytes: int = 0
 
 
 class Pace(msgspec.Struct, frozen=True):
@@ -68,26 +81,44 @@ class Route(msgspec.Struct, frozen=True):
 class Traffic(msgspec.Struct, frozen=True):
     """The request statistics of the whole cluster.
 
-    ``writes`` has the throughput of committed log entries, and their latency from proposal to commit.
+    ``writes`` has the throughput of committed log entries, and their latency from proposal to commit. ``kinds`` has the
+    clients' commands as "read" and "write", if there have been such.
     """
 
     writes: Pace = Pace()
     routes: tuple[Route, ...] = ()
+    kinds: dict[str, Pace] = {}
+
+
+class StoreSize(msgspec.Struct, frozen=True):
+    """The cluster's keys, and the memory that they take at the fullest node, with its limit."""
+
+    keys: int
+    memory_bytes: int
+    limit_bytes: int
 
 
 def read(text: str, at_s: float) -> Meters:
-    """Parse the metrics about clients' requests and commits out of Prometheus' text format."""
+    """Parse the metrics about clients' requests, commits and the store's size out of Prometheus' text format."""
     requests: dict[tuple[str, str, str], float] = {}
     durations: dict[str, dict[float, float]] = {}
     commits: dict[float, float] = {}
-    forwarded_writes = 0.0
+    commands: dict[str, dict[float, float]] = {}
+    keys: dict[str, int] = {}
+    singles = dict.fromkeys((_FORWARDED, _MEMORY, _MEMORY_LIMIT), 0.0)
     for line in text.splitlines():
-        if not line.startswith((_REQUESTS, _DURATIONS, _COMMITS, _FORWARDED)):
+        if not line.startswith((_REQUESTS, _DURATIONS, _COMMITS, _COMMANDS, *_KEYS, *singles)):
             continue
         labels = dict(_LABEL.findall(line))
         count = float(line.rpartition(" ")[2])
-        if line.startswith(_FORWARDED):
-            forwarded_writes = count
+        if line.startswith(_KEYS):
+            keys[labels.get("group", "")] = int(count)
+        elif line.startswith(tuple(singles)):
+            singles[line[: line.index(" ") + 1]] = count
+        elif line.startswith(_COMMANDS):
+            of_kind = commands.setdefault(labels["kind"], {})
+            bound_s = float(labels["le"])
+            of_kind[bound_s] = of_kind.get(bound_s, 0.0) + count
         elif line.startswith(_COMMITS):
             bound_s = float(labels["le"])
             commits[bound_s] = commits.get(bound_s, 0.0) + count  # The node's Raft groups are added up.
@@ -97,7 +128,19 @@ def read(text: str, at_s: float) -> Meters:
             requests[labels["route"], labels["method"], labels["code"]] = count
         else:
             durations.setdefault(labels["route"], {})[float(labels["le"])] = count
-    return Meters(at_s, requests, durations, commits, forwarded_writes)
+    memory_bytes = int(singles[_MEMORY])
+    limit_bytes = int(singles[_MEMORY_LIMIT])
+    return Meters(at_s, requests, durations, commits, singles[_FORWARDED], commands, keys, memory_bytes, limit_bytes)
+
+
+def store_size(readings: Collection[Meters]) -> StoreSize | None:
+    """Return the store's size from the nodes' readings, or None if no node knows it yet."""
+    fullest = max(readings, key=lambda each: each.memory_bytes, default=None)
+    if fullest is None or not fullest.memory_limit_bytes:
+        return None
+    groups = {group for each in readings for group in each.keys if group} or {""}
+    keys = sum(max(each.keys.get(group, 0) for each in readings) for group in groups)
+    return StoreSize(keys, fullest.memory_bytes, fullest.memory_limit_bytes)
 
 
 def round_of(at_s: float) -> int:
@@ -111,6 +154,8 @@ def traffic(before: Mapping[str, Meters], after: Mapping[str, Meters]) -> Traffi
     durations: dict[str, Counter[float]] = {}
     commits: Counter[float] = Counter()
     commits_per_s = 0.0
+    commands: dict[str, Counter[float]] = {}
+    commands_per_s: defaultdict[str, float] = defaultdict(float)
     for name, now in after.items():
         was = before.get(name)
         if was is None or now.at_s <= was.at_s:
@@ -123,7 +168,12 @@ def traffic(before: Mapping[str, Meters], after: Mapping[str, Meters]) -> Traffi
         new = grown(was.commits, now.commits)
         commits.update(new)
         commits_per_s += max(new.values(), default=0.0) / elapsed_s
-    return Traffic(_pace(commits_per_s, commits), _routes(rates, durations))
+        for kind, buckets in now.commands.items():
+            new = grown(was.commands.get(kind, {}), buckets)
+            commands.setdefault(kind, Counter()).update(new)
+            commands_per_s[kind] += max(new.values()) / elapsed_s
+    kinds = {kind: _pace(commands_per_s[kind], buckets) for kind, buckets in commands.items()}
+    return Traffic(_pace(commits_per_s, commits), _routes(rates, durations), kinds)
 
 
 def grown[Key](before: Mapping[Key, float], after: Mapping[Key, float]) -> dict[Key, float]:

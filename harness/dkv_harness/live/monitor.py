@@ -14,13 +14,16 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Protocol
 
+from dkv.protocol.top import TopSample
 from dkv_harness.cluster.access import applications, security
+from dkv_harness.cluster.access.exchange import ANONYMOUS
 from dkv_harness.cluster.access.observe import process_of
 from dkv_harness.cluster.configuration.roster import NODES_MAX
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.supervision.control import ask
 from dkv_harness.cluster.verbs.partitions import faults_in
 from dkv_harness.errors import HarnessError
+from dkv_harness.live.clients import ClientSampler
 from dkv_harness.live.dashboard import Dashboard
 from dkv_harness.live.poller import STATUS_AGE_MAX_S, Poller
 from dkv_harness.live.polls import Poll
@@ -64,12 +67,17 @@ For a dkv cluster it returns None.
 
 
 class Monitor:
-    """Polls the cluster of a run directory. Call ``close`` at the end."""
+    """Polls the cluster of a run directory. Call ``close`` at the end.
 
-    def __init__(self, run_dir: RunDir, adapter: Adapted = lambda _: None) -> None:
+    With ``lists_clients``, the nodes are also asked for samples of their clients' requests.
+    """
+
+    def __init__(self, run_dir: RunDir, adapter: Adapted = lambda _: None, *, lists_clients: bool = False) -> None:
+        self._sampler = ClientSampler() if lists_clients else None
         self._run_dir = run_dir
         self._adapter = adapter
         self._other: OtherSystem | None = None
+        self._credentials = ANONYMOUS
         self._pollers: dict[str, Poller] = {}
         self._process_ended = asyncio.Event()
         self._ends: dict[str, float] = {}
@@ -135,10 +143,10 @@ class Monitor:
             if poller is None or poller.pid != node["pid"]:
                 if poller is not None:
                     poller.close()
-                credentials = security.credentials(self._run_dir)
+                self._credentials = security.credentials(self._run_dir)
                 self._other = self._adapter(self._run_dir)
                 ask_status = self._other.status if self._other else None
-                poller = Poller(node, partial(self._on_process_end, node["name"]), credentials, ask_status)
+                poller = Poller(node, partial(self._on_process_end, node["name"]), self._credentials, ask_status)
             kept[node["name"]] = poller
         for poller in self._pollers.values():
             poller.close()
@@ -163,12 +171,21 @@ class Monitor:
             broken=broken,
             ends=dict(self._ends),
             can_cut=bool(facts["nodes"]) and all(node["fault"] for node in facts["nodes"]),
+            clients=self._clients(facts["nodes"], survey, now_s),
         )
 
+    def _clients(self, nodes: Iterable[dict[str, Any]], survey: Survey, now_s: float) -> TopSample | None:
+        if self._sampler is None or survey.is_adapted:
+            return None
+        addresses = [node["rest"] for node in nodes if node["name"] in survey.statuses]
+        return self._sampler.latest(addresses, self._credentials, now_s)
 
-async def dashboards(run_dir: RunDir, adapter: Adapted = lambda _: None) -> AsyncGenerator[Dashboard]:
+
+async def dashboards(
+    run_dir: RunDir, adapter: Adapted = lambda _: None, *, lists_clients: bool = False
+) -> AsyncGenerator[Dashboard]:
     """Yield a dashboard every SHOW_S, and at once when something has happened. This never ends."""
-    monitor = Monitor(run_dir, adapter)
+    monitor = Monitor(run_dir, adapter, lists_clients=lists_clients)
     timeline = Timeline()
     shown: Dashboard | None = None
     try:

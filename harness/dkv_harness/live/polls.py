@@ -9,6 +9,7 @@ from itertools import pairwise
 
 import msgspec
 
+from dkv.protocol.top import TopSample
 from dkv_harness.cluster.access.links import Broken
 from dkv_harness.live.meters import Meters
 from dkv_harness.survey.survey import Member, Survey
@@ -25,6 +26,7 @@ class Poll:
     - ``supervisor``: the supervisor's process id. A different one means that the cluster was started anew.
     - ``ends``: when each node's process last ended, if it did.
     - ``can_cut``: whether the nodes have fault ports, through which links can be cut.
+    - ``clients``: the latest sample of the clients' requests, if there is one.
     """
 
     at_s: float
@@ -34,6 +36,7 @@ class Poll:
     broken: Broken = field(default_factory=Broken)
     ends: Mapping[str, float] = field(default_factory=dict)
     can_cut: bool = False
+    clients: TopSample | None = None
 
 
 # ---- what changed between two polls

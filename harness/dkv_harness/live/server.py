@@ -247,7 +247,7 @@ def ui(run_dir: RunDir, view: View, port: int, options: list[str], host: str, ad
 
 
 async def _serve(run_dir: RunDir, view: View, host: str, port: int, options: list[str], adapter: Adapted) -> None:
-    async with aclosing(dashboards(run_dir, adapter)) as shown:
+    async with aclosing(dashboards(run_dir, adapter, lists_clients=True)) as shown:
         broadcast = Broadcast(await anext(shown))
         server = Server(run_dir, broadcast, options)
         url = await server.start(host, port)

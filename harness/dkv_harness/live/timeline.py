@@ -11,7 +11,7 @@ import msgspec
 
 from dkv_harness.cluster.views.placement import placement
 from dkv_harness.live.dashboard import Dashboard, answer, cards, state, wires
-from dkv_harness.live.meters import Meters, Pace, Traffic, traffic
+from dkv_harness.live.meters import Meters, Pace, Traffic, store_size, traffic
 from dkv_harness.live.obstacles import obstacles
 from dkv_harness.live.polls import (
     KEPT_S,
@@ -157,6 +157,8 @@ class Timeline:
             fault_names=tuple(dict.fromkeys(fault.name for fault in poll.broken.active())),
             can_cut=poll.can_cut,
             traffic=self._traffic,
+            clients=poll.clients,
+            store=store_size(poll.meters.values()),
             watched=tuple(observed_parts(Period(max(self._since_s, poll.at_s - KEPT_S), poll.at_s), self._hangs)),
             reigns=self._leaderships(poll.at_s),
             gaps=self._gaps(poll.at_s),
