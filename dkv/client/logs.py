@@ -28,9 +28,8 @@ def log_warning(message: str) -> None:
     _logger().warning("%s", message)
 
 
-def log_exception(message: str) -> None:
-    """Log the exception that is being handled, with its traceback."""
-    _logger().exception("%s", message)
+def log_exception(message: str, error: Exception) -> None:
+    _logger().error("%s", message, exc_info=error)
 
 
 def log_info(message: str) -> None:

@@ -87,8 +87,10 @@ class Observers:
         for observer in self.of_calls:
             try:
                 observer(finished)
-            except Exception:
-                log_exception(f"dkv: on_call has raised an exception. The result of the {finished.command} stands.")
+            except Exception as error:
+                log_exception(
+                    f"dkv: on_call has raised an exception. The result of the {finished.command} stands.", error
+                )
 
 
 class CallReport:

@@ -27,12 +27,14 @@ from dkv.kv.state_machine import KeyValue
 from dkv.kv.versions.notes import Retentions
 from dkv.kv.versions.rules import rules_in
 from dkv.protocol import marks
+from dkv.protocol.du import SizesPage
 from dkv.protocol.levels import Level
 from dkv.runtime.clock import MonotonicClock
 from dkv.runtime.metrics import Metrics
 from dkv.store.contract import Inspector, InspectReply, ReadReply, Scan, ScanReply, View
 from dkv.store.locks import LockWaiters
 from dkv.store.scans import Scans
+from dkv.store.sizes import SizesQuery
 from dkv.store.store import Store
 
 
@@ -111,6 +113,9 @@ class FakeStore:
 
     async def count(self, scan: Scan, *, deadline: float) -> InspectReply:
         return await self._scans().count(scan, deadline=deadline)
+
+    async def sizes(self, query: SizesQuery, *, deadline: float) -> SizesPage:
+        return await self._scans().sizes(query, deadline=deadline)
 
     def _scans(self) -> Scans:
         if self.scans is None:

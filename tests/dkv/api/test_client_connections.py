@@ -46,6 +46,7 @@ CALLS = {
         lambda client: client.lock("l", timeout=0),
         lambda client: client._ask(renew_several([renew("l", "me", 60, 1)]), GENEROUS_S),
     ],
+    "locks": [lambda client: client.locks()],
     "lock_state": [lambda client: client.lock_state("l")],
     "election": [lambda client: client.election("e").campaign(), lambda client: client.election("e").leader()],
     "ephemeral": [lambda client: client.ephemeral("e", "v")],

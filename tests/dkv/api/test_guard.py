@@ -66,7 +66,7 @@ async def test_cluster_management_routes_require_an_admin_token(start_edge):
         made = await edge.ask("PUT", "/v1/tokens/all", {"write": [""]}, **ROOT)
         assert await places_with(403, edge, Authorization=f"bearer {made.body['token']}") == {
             *("POST /join", "POST /leave", "POST /leader", "DELETE /nodes/{name}", "GET /v1/backup"),
-            *("PATCH /v1/shards", "POST /v1/shards/moves", "POST /v1/unlock/{lock}"),
+            *("PATCH /v1/shards", "POST /v1/shards/moves", "POST /v1/unlock/{lock}", "GET /v1/top"),
             *(place for place in OPERATIONS if "/v1/tokens" in place or "/v1/history/" in place),
         }
 
@@ -83,6 +83,7 @@ def requests_for(key):
         ("POST", "/", [fine, get]),
         ("GET", f"/v1/kv?prefix={key}"),
         ("GET", f"/v1/kv?prefix={key}&snapshot"),
+        ("GET", f"/v1/du?prefix={key}"),
         ("POST", "/v1/txn", {"compare": [{"key": key, "exists": False}], "then": [fine]}),
         ("POST", "/v1/txn", {"then": [fine], "else": [get]}),
         ("GET", f"/v1/locks/{key}"),

@@ -97,7 +97,7 @@ def test_an_unusual_request_head_is_left_to_the_full_parser(raw: bytes) -> None:
 
 
 def test_a_parsed_head_keeps_only_the_headers_that_handlers_use_in_canonical_case() -> None:
-    found = Heads().read(head("GET /v1/kv/a HTTP/1.1", "x-dkv-timeout: 2s", "IDEMPOTENCY-KEY: k 1", "User-Agent: x"))
+    found = Heads().read(head("GET /v1/kv/a HTTP/1.1", "x-dkv-timeout: 2s", "IDEMPOTENCY-KEY: k 1", "Referer: x"))
     assert found is not None
     assert found.headers == {"Host": found.headers["Host"], "X-DKV-Timeout": "2s", "Idempotency-Key": "k 1"}
 

@@ -1,7 +1,7 @@
 """Rates and quantiles from two readings of the nodes' counters."""
 
 import pytest
-from dkv_harness.live.meters import Buckets, quantile, read, traffic
+from dkv_harness.live.meters import Buckets, Meters, StoreSize, quantile, read, store_size, traffic
 
 INF = float("inf")
 
@@ -56,3 +56,26 @@ def test_no_traffic_rates_are_computed_until_the_counters_were_read_twice() -> N
 )
 def test_quantiles_are_estimated_from_histogram_buckets(buckets: Buckets, share: float, seconds: float | None) -> None:
     assert quantile(buckets, share) == (None if seconds is None else pytest.approx(seconds))
+
+
+def test_reads_and_writes_are_added_up_over_their_commands() -> None:
+    def reading(count: int, at_s: float) -> Meters:
+        lines = [
+            f'dkv_command_duration_seconds_bucket{{command="{command}",kind="{kind}",le="{bound}"}} {count}.0'
+            for command, kind in (("get", "read"), ("scan", "read"), ("set", "write"))
+            for bound in ("0.001", "+Inf")
+        ]
+        return read("\n".join(lines), at_s)
+
+    kinds = traffic({"n1": reading(10, 0.0)}, {"n1": reading(30, 2.0)}).kinds
+    assert {kind: pace.per_s for kind, pace in kinds.items()} == {"read": 20, "write": 10}
+
+
+def test_the_stores_size_counts_each_groups_keys_once() -> None:
+    def reading(keys: dict[int, int], memory_bytes: int) -> Meters:
+        lines = [f'dkv_group_keys{{group="{group}"}} {count}.0' for group, count in keys.items()]
+        lines += [f"dkv_kv_keys {sum(keys.values())}.0", f"dkv_kv_memory_bytes {memory_bytes}.0"]
+        return read("\n".join([*lines, "dkv_kv_memory_limit_bytes 1e+06"]), 0.0)
+
+    assert store_size([reading({1: 5, 2: 7}, 100), reading({1: 4, 3: 9}, 200)]) == StoreSize(21, 200, 1_000_000)
+    assert store_size([read("", 0.0)]) is None
