@@ -28,6 +28,10 @@ def log_warning(message: str) -> None:
     _logger().warning("%s", message)
 
 
+def log_exception(message: str, error: Exception) -> None:
+    _logger().error("%s", message, exc_info=error)
+
+
 def log_info(message: str) -> None:
     _logger().info("%s", message)
 
