@@ -111,6 +111,7 @@ class Dashboard(msgspec.Struct, frozen=True):
     health: str
     headline: str
     cards: tuple[Card, ...] = ()
+    services: tuple[NodeRow, ...] = ()
     wires: tuple[Wire, ...] = ()
     broken: tuple[str, ...] = ()
     fault_names: tuple[str, ...] = ()
@@ -163,6 +164,10 @@ def state(poll: Poll) -> str:
 def cards(poll: Poll) -> tuple[Card, ...]:
     """Return the display data (``Card``) of each node, in the order of the cluster's members."""
     return tuple(_card(poll, member) for member in poll.survey.members)
+
+
+def service_rows(poll: Poll) -> tuple[NodeRow, ...]:
+    return tuple(node_row(poll.survey, service) for service in poll.survey.services)
 
 
 def _card(poll: Poll, member: Member) -> Card:

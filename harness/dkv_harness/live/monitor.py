@@ -27,6 +27,7 @@ from dkv_harness.live.clients import ClientSampler
 from dkv_harness.live.dashboard import Dashboard
 from dkv_harness.live.poller import STATUS_AGE_MAX_S, Poller
 from dkv_harness.live.polls import Poll
+from dkv_harness.live.services import ServiceSampler
 from dkv_harness.live.timeline import Timeline
 from dkv_harness.survey.status import NodeStatus
 from dkv_harness.survey.survey import Survey, survey_of
@@ -74,6 +75,7 @@ class Monitor:
 
     def __init__(self, run_dir: RunDir, adapter: Adapted = lambda _: None, *, lists_clients: bool = False) -> None:
         self._sampler = ClientSampler() if lists_clients else None
+        self._services = ServiceSampler()
         self._run_dir = run_dir
         self._adapter = adapter
         self._other: OtherSystem | None = None
@@ -165,7 +167,7 @@ class Monitor:
         )
         return Poll(
             now_s,
-            replace(survey, conditions=facts.get("conditions", "")),
+            replace(survey, conditions=facts.get("conditions", ""), services=self._services.services(facts, now_s)),
             facts["pid"],
             meters={name: poller.meters for name, poller in pollers.items() if poller.meters is not None},
             broken=broken,

@@ -63,8 +63,8 @@ def events_between(before: Poll | None, after: Poll) -> list[FeedEntry]:
         return [FeedEntry(at_s, "the cluster was stopped", "watch")] if before and before.survey.members else []
     if before is None or not before.survey.members:
         return [FeedEntry(at_s, f"{'a cluster was started' if before else 'first poll'}: {headline(now)}", "watch")]
-    was = {member.name: member for member in before.survey.members}
-    entries = [h for member in now.members for h in _of_member(was.get(member.name), member, at_s)]
+    was = {member.name: member for member in (*before.survey.members, *before.survey.services)}
+    entries = [h for member in (*now.members, *now.services) for h in _of_member(was.get(member.name), member, at_s)]
     gone = [name for name in before.survey.names if name not in now.names]
     entries += [FeedEntry(at_s, f"{name} is no longer part of this cluster", "members", name) for name in gone]
     entries += _of_voters(before, after)

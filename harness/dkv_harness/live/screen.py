@@ -21,7 +21,7 @@ from rich.text import Text
 from dkv.notation import counted
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.views import placement
-from dkv_harness.cluster.views.columns import CELLS, padded
+from dkv_harness.cluster.views.columns import CELLS, padded, service_lines
 from dkv_harness.cluster.views.view import View
 from dkv_harness.errors import Refused, UsageError
 from dkv_harness.live.dashboard import Card, Condition, Dashboard, rate
@@ -195,6 +195,7 @@ def frame(dashboard: Dashboard, width: int, height: int) -> list[Text]:
     lines.append(Text())
     if dashboard.cards:
         lines += table(dashboard, width, max(1, height - AROUND))
+        lines += _services(dashboard)
         lines += _groups(dashboard, max(1, height - len(lines) - BELOW_GROUPS))
         lines += [Text(), *_clients(dashboard), *_disagreements(dashboard, width), Text()]
     lines = [*lines, *_feed(dashboard, width)][: height - 1]
@@ -215,6 +216,16 @@ def folded(text: str, width: int) -> Iterator[str]:
         else:
             line = f"{line} · {part}" if line else part
     yield from wrap(line, width)
+
+
+def _services(dashboard: Dashboard) -> list[Text]:
+    if not dashboard.services:
+        return []
+    head, *rows = service_lines(dashboard.services)
+    styles = (
+        "" if service.state == "running" else KIND_STYLE.get(service.state, DIM) for service in dashboard.services
+    )
+    return [Text(), Text(head, DIM), *map(Text, rows, styles)]
 
 
 def _groups(dashboard: Dashboard, rows_max: int) -> list[Text]:

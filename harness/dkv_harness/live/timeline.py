@@ -10,7 +10,7 @@ from collections.abc import Mapping
 import msgspec
 
 from dkv_harness.cluster.views.placement import placement
-from dkv_harness.live.dashboard import Dashboard, answer, cards, state, wires
+from dkv_harness.live.dashboard import Dashboard, answer, cards, service_rows, state, wires
 from dkv_harness.live.meters import Meters, Pace, Traffic, store_size, traffic
 from dkv_harness.live.obstacles import obstacles
 from dkv_harness.live.polls import (
@@ -155,6 +155,7 @@ class Timeline:
             wires=wires(poll),
             broken=tuple(poll.broken.sentences()),
             fault_names=tuple(dict.fromkeys(fault.name for fault in poll.broken.active())),
+            services=service_rows(poll),
             can_cut=poll.can_cut,
             traffic=self._traffic,
             clients=poll.clients,

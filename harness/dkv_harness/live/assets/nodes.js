@@ -1,4 +1,4 @@
-/* Cards of the nodes, and their logs on one axis. */
+/* Cards of the nodes, the table of services, and the nodes' logs on one axis. */
 
 /** With more nodes, the cards and the table of links no longer fit a screen's width. */
 const FEW_NODES_MAX = 9;
@@ -34,6 +34,19 @@ function updateCard(element, card) {
   write(usage, known ? `${card.cpu_percent.toFixed(0)} % cpu, ${(card.memory_bytes / 2 ** 20).toFixed(0)} MiB` : '–');
   write(rest, card.rest);
   element.title = [gossip, lag, usage, rest].map((part) => part.textContent).join('\n');
+}
+
+function showServices({ services }) {
+  byId('services').hidden = !services.length;
+  const head = { name: '', cells: ['service', 'state', 'cpu', 'memory', 'url'] };
+  const rows = services.map(({ name, state, url, cpu_percent: cpu, memory_bytes: memory }) => ({
+    name,
+    cells: [name, state, cpu === null ? '–' : `${cpu.toFixed(0)} %`, memory === null ? '–' : size(memory), url],
+  }));
+  const create = (row) => tableRow(row === head ? 'th' : 'td', row.cells);
+  keep(byId('services').querySelector('table'), [head, ...rows], (row) => row.name, create, (element, row) => {
+    row.cells.forEach((text, place) => write(element.children[place], text));
+  });
 }
 
 function showLogs(dashboard) {

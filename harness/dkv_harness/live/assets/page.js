@@ -15,7 +15,7 @@ function show(dashboard) {
   latest = dashboard;
   document.body.classList.toggle('empty', !dashboard.cards.length);
   document.body.classList.toggle('adapted', dashboard.adapted);
-  for (const part of [showAnswer, showCards, showControls, showGroups, showLogs, showLinks, showTimeline, showClients, showRequests, showStore, showFeed]) part(dashboard);
+  for (const part of [showAnswer, showCards, showControls, showServices, showGroups, showLogs, showLinks, showTimeline, showClients, showRequests, showStore, showFeed]) part(dashboard);
 }
 
 /** A click makes the server repeat its last poll, which is no news. */
