@@ -117,6 +117,8 @@ def _service(name: str, table: object, folder: Path) -> Service:
     _refuse_unknown(table, SERVICE_KEYS, where)
     with _about(f"{where}command"):
         command = _text(table.get("command", ""), "uvicorn app:app --port $PORT")
+        if "\N{NO-BREAK SPACE}" in command:
+            raise ValueError("it has a no-break space, as text from a web page may: type ordinary spaces")
         masking.hide_arguments([command, *command.split()])
     more: dict[str, Any] = {}
     if "ready" in table:

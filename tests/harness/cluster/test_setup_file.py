@@ -107,6 +107,7 @@ def test_the_files_in_a_node_command_are_relative_to_the_file(read, tmp_path):
         ("[[services.shop]]\ncommand = 'x'", "services.shop: expected a table"),
         ("[services.shop]\nready = '/'", "services.shop.command: expected a text"),
         ("[services.shop]\ncommand = ['a', 'b']", "services.shop.command: expected a text"),
+        ("[services.shop]\ncommand = 'flask\xa0run'", "services.shop.command: it has a no-break space"),
         ("[services.n1]\ncommand = 'x'", "services.n1: a service's name"),
         ("[services.all]\ncommand = 'x'", "services.all: a service's name"),
         ("[services.'../x']\ncommand = 'x'", "a service's name"),
