@@ -9,10 +9,9 @@ import time
 from collections.abc import Iterator
 from typing import Any, Final
 
-from msgspec.structs import replace
-
 from dkv.cli import slow_requests
 from dkv.cli.slow_requests import CHECK_INTERVAL_S, CHECK_TIMEOUT_S, SLOW_TIMEOUT_S
+from dkv.client import tooling
 from dkv.client.requests.scans import PAGE_KEYS_MAX, Item, Page, Paging, key_of
 from dkv.client.requests.steps import Done
 from dkv.client.sync import Client
@@ -47,12 +46,12 @@ class Exporter:
     def scan(self, prefix: str) -> Iterator[Item]:
         paging = Paging(prefix, "", None, self._window.size, snapshot=True, convert=Item.of)
         self._tries_one_page = self._has_few_keys(prefix)
-        yield from self._client._scan(paging, self._fetch_and_resize)
+        yield from tooling.scan_with(self._client, paging, self._fetch_and_resize)
         self.token = paging.token or ""
 
     def keys(self, prefix: str) -> Iterator[str]:
         """List the keys without their values, and without a snapshot."""
-        return self._client._scan(_key_paging(prefix), self._fetch)
+        return tooling.scan_with(self._client, _key_paging(prefix), self._fetch)
 
     def _has_few_keys(self, prefix: str) -> bool:
         """Whether the export has few enough keys that it may fit into one page.
@@ -89,7 +88,7 @@ class Exporter:
     def _fetch(self, paging: Paging[Any]) -> Done[Page]:
         if not self._has_long_timeout:
             try:
-                return self._client._page(paging)
+                return tooling.fetch_page(self._client, paging)
             except Timeout, NoLeader:
                 if not self._allows_slow_link or not self._may_be_fetching(paging.node):
                     raise
@@ -102,14 +101,13 @@ class Exporter:
         That is plausible if the cluster is sharded and ``node`` still answers. ``node`` is None for the first page, and
         then any node is asked.
         """
-        if node is not None and not self._client._session.nodes.routes.is_sharded:
+        if node is not None and not tooling.is_sharded(self._client):
             return False
         return slow_requests.check_alive(self._client, node, CHECK_INTERVAL_S) is None
 
     def _fetch_with_long_timeout(self, paging: Paging[Any]) -> Done[Page]:
         client = self._client
-        call = replace(client._session.page(paging), backoff_s_max=CHECK_TIMEOUT_S)
-        page = in_thread(lambda: client._drive(client._process_states.get(), call, paging.node, SLOW_TIMEOUT_S))
+        page = in_thread(lambda: tooling.fetch_slow_page(client, paging, SLOW_TIMEOUT_S, CHECK_TIMEOUT_S))
         slow_requests.wait_while_alive(client, page, paging.node)
         return page.result()
 

@@ -12,7 +12,7 @@ from dkv.cli.listings import check_not_meant_as_prefix, corrected_command, how_t
 from dkv.cli.moments import Moment
 from dkv.cli.parsing import RemembersOptions
 from dkv.cli.recent_changes import read_recent
-from dkv.client.locking.locks import drive
+from dkv.client import tooling
 from dkv.client.requests import changes
 from dkv.client.requests.arguments import TTL_S_MAX
 from dkv.client.undo import how_to_finish, planning, writing
@@ -115,7 +115,7 @@ def _undo(options: Options, key: str, is_prefix: bool, at: datetime | None, forc
     """
     with options.bulk_client() as client:
         check_not_meant_as_prefix(client, key, is_prefix, "--prefix")
-        undo = drive(planning(client._session, key, is_prefix, at, force=force), client._ask)
+        undo = tooling.run_calls(client, planning(tooling.session_of(client), key, is_prefix, at, force=force))
         if undo.expired:
             complain(f"not revived, because the TTL has run out: {quoted_list(undo.expired)}")
         if undo.may_be_partial:
@@ -127,7 +127,7 @@ def _undo(options: Options, key: str, is_prefix: bool, at: datetime | None, forc
             complain(how_to_finish(undo))
         if not dry_run:
             try:
-                drive(writing(client._session, undo, force=force), client._ask)
+                tooling.run_calls(client, writing(tooling.session_of(client), undo, force=force))
             except KeyboardInterrupt:
                 raise UnknownOutcome(f"Interrupted. Keys may have been written back. {how_to_finish(undo)}") from None
     if options.json:
@@ -159,7 +159,7 @@ def _on(options: Options, prefix: str, keep: float, force: bool) -> None:
         )
     with options.changing() as client:
         before = {rule.prefix: rule for rule in client.history_rules()}.get(prefix)
-        kept = client._run(changes.keep(prefix, keep), None, options.change_timeout)
+        kept = tooling.run_call(client, changes.keep(prefix, keep), None, options.change_timeout)
     if options.json:
         print_json(kept)
         return

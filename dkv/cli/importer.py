@@ -27,6 +27,7 @@ import msgspec
 from dkv.cli.commands import TIMEOUT_S, value_limit
 from dkv.cli.import_files import LINE_BYTES_MAX, LINE_FORM, command_of, ends_incomplete_export
 from dkv.cli.slow_requests import CHECK_TIMEOUT_S, SLOW_TIMEOUT_S, wait_while_alive
+from dkv.client import tooling
 from dkv.client.requests import calls
 from dkv.client.requests.calls import Command
 from dkv.client.requests.protocol import Answer
@@ -125,7 +126,7 @@ class Importer:
     def __init__(self, client: Client, *, keep: bool, first: int, allows_slow_link: bool = False) -> None:
         self._client = client
         self._allows_slow_link = allows_slow_link
-        self._check_timeout_s = CHECK_TIMEOUT_S if allows_slow_link else client._session.timeout_s
+        self._check_timeout_s = CHECK_TIMEOUT_S if allows_slow_link else tooling.session_of(client).timeout_s
         self._window = TransferWindow(WINDOW_BYTES_MIN, IN_FLIGHT_MAX * BATCH_BYTES_MAX)
         self._keep_existing = keep
         self._in_flight: deque[_Batch] = deque()
@@ -277,7 +278,7 @@ class Importer:
         transaction if possible, because a transaction needs only one idempotency id. An ordinary batch needs an id for
         each set, and storing an id costs as much as the set itself.
         """
-        if self._client._session.nodes.routes.is_sharded:
+        if tooling.is_sharded(self._client):
             return self._run(batch, calls.sets(batch.commands, _new_id(), atomic=False))
         if not self._keep_existing and not batch.is_risky and len(batch.keys) == len(batch.commands):
             return self._run(batch, calls.sets_in_txn(batch.commands, _new_id()))
@@ -346,7 +347,7 @@ def run_while_busy(client: Client, call: calls.Call[Answers], timeout_s: float |
     until = time.monotonic() + BUSY_S_MAX
     while True:
         try:
-            return client._run(call, timeout_s=timeout_s)
+            return tooling.run_call(client, call, timeout_s=timeout_s)
         except Busy as refusal:
             pause_s = refusal.retry_after_s or 1.0
             if time.monotonic() + pause_s > until:

@@ -14,6 +14,7 @@ from dkv.cli.commands import complain
 from dkv.cli.difference import SEPARATORS
 from dkv.cli.parsing import RemembersOptions
 from dkv.cli.past import Listed, Past, place_of, state_at
+from dkv.client import tooling
 from dkv.client.requests.changes import Listing
 from dkv.client.requests.scans import Item
 from dkv.client.session import Row
@@ -37,7 +38,7 @@ def read_listing(
     while listing.call is not None:
         if shows_progress and pages:
             click.echo(f"{_ERASE_LINE}{listing.total:,} changes read", err=True, nl=False)
-        page = client._run(listing.call)
+        page = tooling.run_call(client, listing.call)
         listing.add(page if prepare is None else prepare(page))
         pages += 1
     if shows_progress and pages > 1:
@@ -55,7 +56,7 @@ def read_past(
     past = _read_past(client, prefix, True, at, scan)
     if (past.unknown or past.unknown_prefixes) and not keeps_unknown:
         raise _unknown(past, "add --keep-unknown to export these keys as they are now")
-    if client._session.nodes.routes.is_sharded:
+    if tooling.is_sharded(client):
         complain(
             "The cluster is sharded, so the export has each key's order and whole batches. Only the nodes' clocks "
             "order separate writes to different groups."
@@ -128,7 +129,7 @@ def check_not_meant_as_prefix(client: Client, key: str, is_prefix: bool, *flags:
 def _has_versions(client: Client, key: str, is_prefix: bool) -> bool:
     listing = Listing(key, is_prefix, has_values=False)
     while listing.call is not None and not listing.total:
-        listing.add(client._run(listing.call))
+        listing.add(tooling.run_call(client, listing.call))
     return listing.total > 0
 
 

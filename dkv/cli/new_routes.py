@@ -5,6 +5,7 @@ from typing import Final, Self
 
 from dkv.cli.commands import Options
 from dkv.cli.views import ask_statuses, rank
+from dkv.client import tooling
 from dkv.client.kernel.retry import Retry
 from dkv.client.requests.calls import Call
 from dkv.client.requests.protocol import Request, parser
@@ -37,7 +38,7 @@ class NewRoutes:
         errors: list[DkvError] = []
         for _ in range(len(self._nodes)):
             try:
-                return self._client._run(call, self._nodes[0], timeout_s)
+                return tooling.run_call(self._client, call, self._nodes[0], timeout_s)
             except RouteNotFound:
                 pass
             except DkvError as error:

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from dkv.cli.change_output import REQUESTS_SHOWN, hides_difference, narrowed, requests_of
 from dkv.cli.listings import read_listing
-from dkv.client.locking.locks import drive
+from dkv.client import tooling
 from dkv.client.requests.changes import Listing, new_value, reading_new_value
 from dkv.client.sync import Client
 from dkv.client.undo import reading_values
@@ -81,8 +81,8 @@ class Narrowing:
 
 def _compared(client: Client, change: Change) -> Change:
     """Complete the new value of a change that no listed version follows, if the key still has that value."""
-    found = drive(reading_values(client._session, [change.key]), client._ask)[change.key]
-    new = drive(reading_new_value(change, found, client._session.timeout_s), client._ask)
+    found = tooling.run_calls(client, reading_values(tooling.session_of(client), [change.key]))[change.key]
+    new = tooling.run_calls(client, reading_new_value(change, found, tooling.session_of(client).timeout_s))
     return narrowed(replace(change, new=new))
 
 

@@ -30,14 +30,12 @@ from dkv.cli.importer import (
     run_while_busy,
 )
 from dkv.cli.slow_requests import CHECK_TIMEOUT_S, SLOW_TIMEOUT_S, wait_while_alive
-from dkv.client.outages import Subject
+from dkv.client import tooling
 from dkv.client.requests import calls
 from dkv.client.sync import Client
-from dkv.client.watches.watching import MirrorTerms
 from dkv.errors import BadRequest, CasMismatch, DkvError, Outcome, TooLarge, UnknownOutcome
 from dkv.kv.commands import KEY_BYTES_MAX, VALUE_BYTES_MAX, VALUE_BYTES_MOST, utf8_bytes
 from dkv.notation import quoted
-from dkv.protocol.positions import entries_until
 from dkv.runtime.daemon_thread import in_thread
 
 _UNCHANGED: Final = "Nothing was changed."
@@ -118,17 +116,9 @@ def is_proven_unchanged(client: Client, prefix: str, token: str) -> bool:
     A renewal causes no event. But another run renews only keys with a TTL, which are in every difference anyway.
     """
     try:
-        goal = _present_token(client, prefix)
-        terms = MirrorTerms(client._health(Subject.WATCH), cluster="", goal=goal)
-        with client._watch(prefix, token, timeout_s=TIMEOUT_S, mirror=terms) as watch:
-            while entries_until(token, goal):
-                changes = watch._next_changes()
-                if changes.events:
-                    return False
-                token = changes.token
+        return not tooling.has_events(client, prefix, token, _present_token(client, prefix), TIMEOUT_S)
     except DkvError:
         return False
-    return True
 
 
 def _present_token(client: Client, prefix: str) -> str:
@@ -184,13 +174,13 @@ def write_difference(client: Client, difference: Difference, *, allows_slow_link
     """Write the difference as one transaction. Unlike in a batch, no command of it can fail alone."""
     if not difference.changes:
         return
-    call = calls.sets_in_txn([change.command for change in difference.changes], client._session.fresh_id())
+    call = calls.sets_in_txn([change.command for change in difference.changes], tooling.session_of(client).fresh_id())
     try:
         with _saying_what_is_written():
             if difference.size_bytes <= SMALL_BATCH_BYTES:
                 run_while_busy(client, call)
             else:
-                check_timeout_s = CHECK_TIMEOUT_S if allows_slow_link else client._session.timeout_s
+                check_timeout_s = CHECK_TIMEOUT_S if allows_slow_link else tooling.session_of(client).timeout_s
                 _write_slowly(client, call, difference.changes[0].key, check_timeout_s)
     except KeyboardInterrupt:
         raise UnknownOutcome(f"Interrupted. {_ALL_OR_NONE}") from None

@@ -12,6 +12,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from dkv.cli.commands import TIMEOUT_S
+from dkv.client import tooling
 from dkv.client.requests import calls
 from dkv.client.sync import Client
 from dkv.client.transport.pool_sync import Connection
@@ -48,7 +49,7 @@ def check_alive(client: Client, node: str | None, timeout_s: float) -> DkvError 
     Return an error if the node does not answer, or if a Raft group has neither a leader nor a majority.
     """
     try:
-        client._run(calls.leader(), node, timeout_s)
+        tooling.run_call(client, calls.leader(), node, timeout_s)
     except (Timeout, Unreachable) as error:
         return error
     except NoLeader as error:
@@ -70,20 +71,22 @@ def _check_groups(client: Client, node: str | None, timeout_s: float) -> NoLeade
         while (groups := _leaderless_groups(client, node)) and time.monotonic() < deadline:
             time.sleep(ELECTION_POLL_S)
         for group in groups:
-            if not _reaches_majority(client._run(calls.nodes(), node, CHECK_INTERVAL_S), group["replicas"]):
+            if not _reaches_majority(
+                tooling.run_call(client, calls.nodes(), node, CHECK_INTERVAL_S), group["replicas"]
+            ):
                 replicas = ", ".join(group["replicas"])
                 return NoLeader(f"Group {group['id']} has no leader, and no majority of {replicas} is reachable.")
     return None
 
 
 def _leaderless_groups(client: Client, node: str | None) -> list[dict[str, Any]]:
-    table = client._run(calls.shards(figures=False), node, CHECK_INTERVAL_S)
+    table = tooling.run_call(client, calls.shards(figures=False), node, CHECK_INTERVAL_S)
     return [group for group in table["groups"] if group["slots"] and not group["leader"]]
 
 
 def _lacks_majority(client: Client, node: str | None) -> bool:
     try:
-        view = client._run(calls.nodes(), node, CHECK_INTERVAL_S)
+        view = tooling.run_call(client, calls.nodes(), node, CHECK_INTERVAL_S)
     except DkvError:
         return False
     return not _reaches_majority(view, view["voters"])
@@ -114,7 +117,7 @@ def wait_while_alive(
             continue
         if error is not None:
             raise error
-        if is_at_leader and client._session.nodes.is_direct:
+        if is_at_leader and tooling.session_of(client).nodes.is_direct:
             in_thread(lambda: _check_link_to_leader(client))
 
 
@@ -124,12 +127,11 @@ def _check_link_to_leader(client: Client) -> None:
     The client then resends its unanswered writes through a follower. Without this check, it would do so only when they
     time out after half a minute.
     """
-    leader = client._run(calls.leader(), None, CHECK_TIMEOUT_S)["rest"]
+    leader = tooling.run_call(client, calls.leader(), None, CHECK_TIMEOUT_S)["rest"]
     try:
-        client._run(calls.leader(), leader, CHECK_TIMEOUT_S / 2)
+        tooling.run_call(client, calls.leader(), leader, CHECK_TIMEOUT_S / 2)
     except Timeout, Unreachable:
-        with client._own_lock():
-            client._session.nodes.note_unreachable(leader, client._clock())
+        tooling.note_unreachable(client, leader)
 
 
 def _check_beside_transfer(client: Client, node: str | None, timeout_s: float) -> tuple[DkvError | None, bool]:
@@ -155,4 +157,4 @@ def _transferred_bytes(client: Client) -> dict[tuple[Connection, int], int]:
     The keys are pairs of a connection and the number of requests that it has carried. So a retry gets a new key, and
     its bytes are not mistaken for progress of the original request.
     """
-    return {(each, each.request_count): each.transferred_bytes() for each in client._pool.busy_connections()}
+    return {(each, each.request_count): each.transferred_bytes() for each in tooling.pool_of(client).busy_connections()}
