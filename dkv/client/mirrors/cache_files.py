@@ -5,8 +5,11 @@ Invariants:
 - A file counts only if this user, root or the folder's owner owns it, and not everyone may write it. Kubernetes makes
   files writable for their group, and an image may bring a cache that root owns.
 - A file that dkv did not write, or that this user cannot read, is never overwritten.
-- Root gives the files that it writes to the folder's owner, whose service could not use them otherwise. In a folder
-  of root's, it leaves another user's file alone, which that user could not replace in turn.
+- Root's cache may have secrets, so it stays root's, unless it replaces one of the folder's owner. Root gives folders
+  and the lock to the folder's owner, whose service could not save otherwise. In a folder of root's, it leaves another
+  user's file alone, which that user could not replace in turn.
+
+Files are opened by ``open`` and used by their methods. pyfakefs replaces those, and its descriptors are not real ones.
 """
 
 import errno
@@ -16,7 +19,7 @@ import stat
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from io import FileIO
-from typing import Final
+from typing import Final, Literal
 
 from dkv.client import forks
 from dkv.client.logs import log_warning
@@ -57,7 +60,7 @@ def read(path: str) -> bytes:
         _check_owner(path, found)
         if found.st_mode & stat.S_IWOTH:
             raise Untrusted(f"every user may write {os.path.basename(path)}")
-        return file.readall()
+        return file.read()
     return b""
 
 
@@ -91,7 +94,7 @@ def make_folder(path: str) -> None:
 def locked(path: str) -> Iterator[None]:
     """Hold the lock of the cache at ``path``. Raises ``BlockingIOError`` while another process has it."""
     with forks.open_unshared(lambda: _open_lock(f"{path}.dkv-lock")) as file:
-        _give_to_folders_owner(file, path)
+        _give_to_folders_owner(file, f"{path}.dkv-lock")
         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         try:
             _remove_part(path)  # A process has died while it saved.
@@ -105,10 +108,11 @@ def replace(path: str, content: bytes, suffix: str = "") -> None:
     check_replaceable(path + suffix)
     left = memoryview(content)
     try:
-        with FileIO(os.open(_part_of(path), os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
-            _give_to_folders_owner(file, path)
+        with _open(_part_of(path), "wb", os.O_WRONLY | os.O_CREAT | os.O_EXCL) as file:
+            if _is_folder_owners(path):
+                _give_to_folders_owner(file, _part_of(path))
             while left:  # Unbuffered, since a forked child would write a buffer a second time.
-                left = left[os.write(file.fileno(), left) :]
+                left = left[file.write(left) :]
             linux.sync(file.fileno())
         os.replace(_part_of(path), path + suffix)
     except OSError:
@@ -125,14 +129,19 @@ def _remove_part(path: str) -> None:
         os.unlink(_part_of(path))
 
 
+def _open(path: str, mode: Literal["rb", "wb", "r+b"], flags: int) -> FileIO:
+    return open(path, mode, buffering=0, opener=lambda name, _: os.open(name, flags, 0o600))
+
+
 def _open_ours(path: str) -> FileIO:
     """Open a file that begins as a mirror's does, or is empty, as after ``mktemp``. Raises ``NotOurs``."""
     if not stat.S_ISREG(os.lstat(path).st_mode):
         raise NotOurs(f"{os.path.basename(path)} is not a regular file")
-    file = FileIO(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK))
+    file = _open(path, "rb", os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
     try:
-        if not MAGIC.startswith(os.pread(file.fileno(), len(MAGIC), 0)):
+        if not MAGIC.startswith(file.read(len(MAGIC))):
             raise NotOurs(f"dkv did not write {os.path.basename(path)}")
+        file.seek(0)
     except BaseException:
         file.close()
         raise
@@ -142,11 +151,11 @@ def _open_ours(path: str) -> FileIO:
 def _open_lock(path: str) -> FileIO:
     flags = os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW
     try:
-        return FileIO(os.open(path, flags, 0o600), "r+")
+        return _open(path, "r+b", flags)
     except PermissionError:
         if not _rename_unreadable(path):
             raise
-    return FileIO(os.open(path, flags, 0o600), "r+")
+    return _open(path, "r+b", flags)
 
 
 def _rename_unreadable(path: str) -> bool:
@@ -171,13 +180,18 @@ def _owner_of_folder(path: str) -> int:
     return os.stat(os.path.dirname(path)).st_uid
 
 
+def _is_folder_owners(path: str) -> bool:
+    with suppress(FileNotFoundError):
+        return os.lstat(path).st_uid == _owner_of_folder(path)
+    return False
+
+
 def _give_new_folder_away(path: str) -> None:
     """As root, give a new folder away. One with content may have been put in its place, and stays."""
     folder = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
     try:
         if os.geteuid() == _ROOT and not os.listdir(folder):
-            with suppress(OSError):  # Root may lack that right, as in a container or on NFS.
-                os.fchown(folder, _owner_of_folder(path), -1)
+            _give_away(folder, path)
     finally:
         os.close(folder)
 
@@ -186,5 +200,12 @@ def _give_to_folders_owner(file: FileIO, path: str) -> None:
     """As root, give a new file or a lock file away. A file with content or a second name may be anyone's, and stays."""
     found = os.fstat(file.fileno())
     if os.geteuid() == found.st_uid == _ROOT and found.st_nlink == 1 and not found.st_size:
-        with suppress(OSError):  # Root may lack that right, as in a container or on NFS.
-            os.fchown(file.fileno(), _owner_of_folder(path), -1)
+        _give_away(file.fileno(), path)
+
+
+def _give_away(descriptor: int, path: str) -> None:
+    """Root may lack the right to do that, or to use the file afterwards, as in a container. It then keeps the file."""
+    with suppress(OSError):
+        os.chown(descriptor, _owner_of_folder(path), -1)
+        if not os.access(path, os.R_OK | os.W_OK, effective_ids=True):
+            os.chown(descriptor, _ROOT, -1)

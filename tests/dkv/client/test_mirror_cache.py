@@ -3,6 +3,8 @@
 import errno
 import fcntl
 import os
+import subprocess
+import sys
 import time
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -16,6 +18,7 @@ from dkv.client.mirrors.cache import Saved
 from dkv.client.mirrors.cache_files import NotOurs
 from dkv.client.mirrors.saver import Saver
 from dkv.store.cursors import Cursor, Position, encode_cursor
+from tests.dkv.client.interpreter import run_python
 from tests.waiting import eventually
 
 
@@ -258,19 +261,54 @@ def test_a_file_or_a_link_counts_only_if_this_user_root_or_the_folders_owner_own
 
 
 @pytest.mark.root
-def test_root_gives_the_cache_and_its_lock_to_the_folders_owner_and_not_to_the_earlier_files(folder):
-    cache.store(str(folder / "flags"), saved(5))
-    os.chown(folder / "flags", STRANGER, -1)
+@pytest.mark.parametrize(("earlier", "owner"), [(None, ROOT), (ROOT, ROOT), (STRANGER, ROOT), (SERVICE, SERVICE)])
+def test_root_gives_away_the_lock_but_a_cache_only_if_it_replaces_one_of_the_folders_owner(folder, earlier, owner):
+    if earlier is not None:
+        cache.store(str(folder / "flags"), saved(5))
+        os.chown(folder / "flags", earlier, -1)
     os.chown(folder, SERVICE, -1)
     cache.store(str(folder / "flags"), saved(6))
-    assert {each.name: each.stat().st_uid for each in folder.iterdir()} == {"flags": SERVICE, "flags.dkv-lock": SERVICE}
+    assert {each.name: each.stat().st_uid for each in folder.iterdir()} == {"flags": owner, "flags.dkv-lock": SERVICE}
 
 
 @pytest.mark.root
-def test_root_gives_the_folders_that_it_creates_to_the_owner_of_the_one_above(folder):
+def test_a_service_saves_in_the_folders_that_root_has_created_in_its_own(folder):
+    path = str(folder / "cache/shop/flags")
     os.chown(folder, SERVICE, -1)
-    cache.store(str(folder / "cache/shop/flags"), saved())
-    assert {each.stat().st_uid for each in folder.rglob("*")} == {SERVICE}
+    cache.store(path, saved(5))
+    assert {each.name for each in folder.rglob("*") if each.stat().st_uid != SERVICE} == {"flags"}
+    with acting_as(SERVICE):
+        cache.store(path, saved(6))
+        assert cache.load(path, "flags/") == saved(6)
+
+
+@pytest.mark.root
+def test_root_keeps_what_it_could_not_use_after_giving_it_away(folder):
+    only_chown = ["setpriv", "--bounding-set=-all,+chown", "--inh-caps=-all"]
+    if subprocess.run([*only_chown, "true"], check=False).returncode:
+        pytest.skip("this root cannot drop capabilities")
+    path = str(folder / "shop/flags")
+    folder.chmod(0o777)
+    os.chown(folder, SERVICE, -1)
+    program = f"from {__name__} import cache, saved\nfor index in 5, 6: cache.store({path!r}, saved(index))"
+    subprocess.run([*only_chown, sys.executable, "-c", program], check=True, cwd=Path(__file__).parents[3])
+    assert cache.load(path, "flags/") == saved(6)
+    assert {each.stat().st_uid for each in folder.rglob("*")} == {ROOT}
+
+
+def test_under_pyfakefs_the_cache_uses_none_of_the_programs_real_files(tmp_path):
+    program = f"""
+import os
+from pyfakefs.fake_filesystem_unittest import Patcher
+from {__name__} import cache, saved
+logs = [os.open({str(tmp_path)!r} + f"/{{number}}", os.O_WRONLY | os.O_CREAT) for number in range(5)]
+with Patcher():
+    for index in 5, 6:
+        cache.store("/var/cache/shop/flags", saved(index))
+    assert cache.load("/var/cache/shop/flags", "flags/") == saved(6)
+assert [os.fstat(log).st_size for log in logs] == [0] * 5
+"""
+    run_python(program)
 
 
 @pytest.mark.root
