@@ -50,11 +50,14 @@ def test_the_pool_trims_the_node_with_the_most_idle_connections_when_the_limit_i
         ("probe call probe call", True, [0, 0, 1, 0]),
         ("probe call probe call", False, [0, 1, 0, 1]),  # A node of 0.17, or a proxy.
         ("probe wait probe", True, [0, 1, 0]),
+        ("probe pause call probe", True, [0, 1, 0]),  # A firewall may have forgotten the connection.
     ],
 )
 async def test_probes_keep_a_connection_of_their_own_which_a_call_takes_only_if_it_is_fast(
     is_blocking, requests, offers_pipelining, connections
 ):
+    if is_blocking and "pause" in requests:
+        pytest.skip("only the asyncio pool has a limit on idle time")
     ports = []
 
     async def note_port(request):
@@ -77,5 +80,8 @@ async def test_probes_keep_a_connection_of_their_own_which_a_call_takes_only_if_
         call = Send(address, Request("GET", "/"), 60)
         sends = {"call": call, "wait": replace(call, is_long=True), "probe": probe_of(address, "/leader", {}, 60)}
         for name in requests.split():
-            await exchange(sends[name])
+            if name == "pause":
+                pool._nodes[address].idle_probes[-1].idle_since_s -= pool_aio.IDLE_S_MAX + 1
+            else:
+                await exchange(sends[name])
     assert [list(dict.fromkeys(ports)).index(port) for port in ports] == connections
