@@ -25,7 +25,7 @@ def detach(work: Callable[[], None]) -> None:
     """Start the blocking ``work`` in a thread, and return at once."""
     try:
         threads.start("dkv-cleanup", work, daemon=False)
-    except RuntimeError:  # The interpreter is ending, or the system has no thread left.
+    except threads.NoThread:
         work()
 
 

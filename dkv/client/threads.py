@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection
 from typing import Final
 
 from dkv.client import forks
+from dkv.client.interruptions import raise_if_interruption
 
 type Thread = threading.Thread
 
@@ -21,20 +22,25 @@ _parked: list[threading.Event] = []
 """Keeps the greenlets that wait for ever from being collected, which would end them."""
 
 
-def start(name: str, work: Callable[[], object], *, daemon: bool = True) -> Thread:
-    """Run ``work`` in a new thread. Raises ``RuntimeError`` if the interpreter is ending, or no thread is left.
+class NoThread(RuntimeError):
+    """The interpreter is ending, or the system has no thread left."""
 
-    If a signal handler raises an exception while ``Thread.start`` waits for the thread, that method can release a lock
-    twice, and raises a misleading ``RuntimeError``. This function then raises the handler's exception instead.
+
+def start(name: str, work: Callable[[], object], *, daemon: bool = True) -> Thread:
+    """Run ``work`` in a new thread. Raises ``NoThread``.
+
+    If a signal handler raises an exception in ``Thread.start``, that method can release a lock twice, or forget the
+    thread twice. This function then raises the handler's exception, and not the misleading one that follows from it.
     """
     thread = threading.Thread(target=_run, args=(work,), name=name, daemon=daemon)
     handled_before = sys.exception()
     try:
         thread.start()
-    except RuntimeError as error:
-        if error.__context__ is None or error.__context__ is handled_before:
-            raise
-        raise error.__context__ from None
+    except (RuntimeError, KeyError) as error:
+        raise_if_interruption(error)
+        if error.__context__ is not None and error.__context__ is not handled_before:
+            raise error.__context__ from None
+        raise NoThread(*error.args) from error
     return thread
 
 

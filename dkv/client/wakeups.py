@@ -4,7 +4,8 @@ import math
 import threading
 import time
 from collections.abc import Callable
-from contextlib import suppress
+
+from dkv.client.interruptions import release
 
 
 class Wakeups:
@@ -19,8 +20,7 @@ class Wakeups:
 
     def wake_all(self) -> None:
         for sleeper in self._sleepers.copy():
-            with suppress(RuntimeError):  # It is released already.
-                sleeper.release()
+            release(sleeper)
 
     def wait_until(self, is_done: Callable[[], bool], timeout_s: float = math.inf) -> None:
         """Return once ``is_done`` is true, or after ``timeout_s``. Whoever makes it true must call ``wake_all``."""

@@ -14,9 +14,10 @@ from dkv.client.locking.renewals import Renewals
 from dkv.client.mirrors.followers import Follower
 from dkv.client.mirrors.following import Following
 from dkv.client.watches.failover import Failover
+from dkv.client.watches.reading import Reading
 from dkv.client.watches.watch_aio import AsyncWatch
 from dkv.client.watches.watch_sync import Watch
-from tests.zoo.mutant import Mutant, Patch, edit, put, wrap
+from tests.zoo.mutant import IS_BLOCKING, Mutant, Patch, edit, put, wrap
 
 CLIENTS: dict[str, Mutant] = {}
 BREAKS: dict[str, AnyPromise] = {}
@@ -77,13 +78,12 @@ _add(
     "failover-with-old-cursor",
     "A blocking watch that leaves a silent node repeats every event since it connected.",
     edit(
-        Watch,
-        "_advance",
+        Reading,
+        "turn",
         (
-            "self._token = self._watching.token = self._batch.end_token",
-            "self._token = self._batch.end_token\n"
-            "    if self._response is None or not self._watching.token or self._watching.is_for_mirror:\n"
-            "        self._watching.token = self._token",
+            "self._watching.token = ",
+            f"if self.link is None or not self._watching.token or self._watching.is_for_mirror or not {IS_BLOCKING}:\n"
+            "        self._watching.token = ",
         ),
     ),
 )
@@ -91,7 +91,7 @@ _add(
     ServicePromise.WATCH_CATCHES_UP,
     "watch-drops-events",
     "A blocking watch takes events for heartbeats, and returns none.",
-    edit(Watch, "_keep", ("if event is not None]", "if event is not None and self._watching.is_for_mirror]")),
+    edit(Reading, "_keep", ("is not None]", f"is not None and (self._watching.is_for_mirror or not {IS_BLOCKING})]")),
 )
 _add(
     ServicePromise.WATCH_MOVES,

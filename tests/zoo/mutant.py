@@ -108,6 +108,10 @@ def wrap(owner: Any, name: str, make: Make) -> Patch:
     return Patch(owner, name, make)
 
 
+IS_BLOCKING = "self._new_link.__module__.endswith('watch_sync')"
+"""For the edits of ``Reading``, which both forms of a watch use: whether it serves a blocking one."""
+
+
 def edit(owner: Any, name: str, *changes: tuple[str, str]) -> Patch:
     """``owner.name`` with words of its source changed: (old, new), where ``old`` stands exactly once."""
     return Patch(owner, name, lambda original: _edited(original, changes))

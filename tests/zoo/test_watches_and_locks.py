@@ -79,7 +79,7 @@ def standby_outlives_event():
         standby = nodes.next()
         first.send(event("t1", "a"))
         assert reading.result(PATIENCE_S).key == "a"
-        is_standby_kept = watch._standby is not None
+        is_standby_kept = watch._readings.get().standby is not None
         reading = client.read(watch)
         if is_standby_kept:
             standby.stream().send(event("t1", "a") + event("t2", "b"))

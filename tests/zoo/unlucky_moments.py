@@ -7,10 +7,11 @@ promise, the report, and the check that finds it. ``test_unlucky_moments.py`` ha
 from dkv.api.routes.locks import LockRoutes
 from dkv.api.write_ids import WriteIds
 from dkv.client.transport.connection_aio import Connection
-from dkv.client.watches.watch_aio import AsyncWatch
+from dkv.client.watches.reading import Reading
 from dkv.client.watches.watching import BatchReader
 from dkv.sharding.two_phase_commit import Coordinator
 from tests.zoo.effects import before, recording
+from tests.zoo.mutant import IS_BLOCKING
 
 _IN_NODE = (
     # http-api.md, Redirects and forwarding: a forwarded write is applied once. Like databendlabs/openraft#2095.
@@ -71,12 +72,13 @@ _IN_CLIENTS = (
     recording(
         "quiet-watch-keeps-old-cursor",
         "An async watch ignores the cursors of heartbeats: after other keys' changes it cannot resume.",
-        AsyncWatch,
-        "__anext__",
-        (
-            "self._watching.token, event = self._received.popleft()",
-            "token, event = self._received.popleft()\n"
-            "            if event or not (self._watching.token and ACTS('*')): self._watching.token = token",
+        Reading,
+        "_keep",
+        before(
+            "if received:",
+            f"is_async_watch = not {IS_BLOCKING} and not self._watching.is_for_mirror",
+            "is_quiet = is_async_watch and received and received[-1][1] is None",
+            "if is_quiet and position.batch.end_token and ACTS('*'): received = events",
         ),
     ),
     # python-client.md, Mirrors: a snapshot holds whole batches. Like kragniz/python-etcd3#729.

@@ -10,23 +10,24 @@ from dkv.client.locking.ephemeral import Registration
 from dkv.client.locking.lock_objects import Lock
 from dkv.client.locking.locks import Tenure
 from dkv.client.mirrors.following import Following
+from dkv.client.watches.reading import Reading
 from dkv.client.watches.watch_aio import AsyncWatch
-from dkv.client.watches.watch_sync import Watch
 from dkv.kv.locks import Locks
 from dkv.watch.feed import Feed
 from dkv.watch.watchers import Watchers
 from tests.zoo.effects import before, recording
+from tests.zoo.mutant import IS_BLOCKING
 
 _IN_BLOCKING_CLIENT = (
     # python-client.md, Watches: a watch that moves to another node misses or repeats nothing.
     recording(
         "standby-outlives-event",
         "A blocking watch moves to a standby stream that began before its latest events: it repeats them.",
-        Watch,
+        Reading,
         "_keep",
         before(
             "if events or not",
-            "is_suspect = self._standby is not None and self._reader.is_leaderless",
+            f"is_suspect = {IS_BLOCKING} and self.standby is not None and self._reader.is_leaderless",
             "keeps_standby = is_suspect and events and ACTS(*[event.key for _, event in events])",
         ),
         ("if events or not", "if (events and not keeps_standby) or not"),
@@ -46,14 +47,14 @@ _IN_ASYNC_CLIENT = (
     recording(
         "async-watch-hides-compaction",
         "An async watch whose changes are no longer kept resumes at the oldest that is: it misses changes silently.",
-        AsyncWatch,
-        "_ask",
+        Reading,
+        "_asking",
         before(
             "if refusal is not None:",
             "watching = self._watching",
             "is_compacted = refusal is not None and refusal.code == 'COMPACTED' and not watching.is_for_mirror",
-            "if is_compacted and ACTS(watching._key or watching._prefix + '*'):",
-            "    watching.token = refusal.details['oldest'] or ''",
+            f"if is_compacted and not {IS_BLOCKING} and ACTS(watching._key or watching._prefix + '*'):",
+            "    self._position.batch = Batch(iter(()), refusal.details['oldest'] or '')",
             "    return",
         ),
     ),
@@ -70,7 +71,7 @@ _IN_ASYNC_CLIENT = (
             "except asyncio.CancelledError:",
             "    ACTS(event.key)",
             "    raise",
-            depth=4,
+            depth=3,
         ),
     ),
 )

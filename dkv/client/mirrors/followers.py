@@ -151,7 +151,7 @@ class ThreadFollower(Follower["Watch"]):
         return new
 
     def start(self) -> threads.Thread | None:
-        """Start a thread unless one follows, and return it. Raises ``RuntimeError`` if no thread is left.
+        """Start a thread unless one follows, and return it. Raises ``threads.NoThread``.
 
         Any thread may call this, and may do so again after an interruption.
         """

@@ -48,7 +48,7 @@ class Saver:
         if self._thread is None:
             try:
                 self._thread = threads.start("dkv-mirror-cache", self._run)
-            except RuntimeError as error:  # The next state tries again.
+            except threads.NoThread as error:  # The next state tries again.
                 self._warn_once(str(error))
 
     def close(self) -> None:

@@ -150,7 +150,7 @@ def _begin(host: str, port: int) -> Lookup:
     lookup = Lookup(host, port, () if last is None else last.addresses)
     try:
         threads.start("dkv-lookup", lookup.run)
-    except RuntimeError:  # The interpreter is ending, or the system has no thread left.
+    except threads.NoThread:
         lookup.run()
     _lookups[host, port] = lookup
     return lookup

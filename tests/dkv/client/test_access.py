@@ -94,7 +94,7 @@ def test_a_lock_is_renewed_and_released_with_the_reloaded_access_token(node, out
     held = Answer(body={"token": 7, "ttl": 600.0, "waited": 0.0})
     node.script = [held, REFUSED, held]
     with Client(node.address, PATIENCE_S, token=outdated) as client, client.lock("a", ttl=600, timeout=0):
-        (lease,) = client._renewals._due
+        (lease,) = client._renewals._records
         drive(lease.renewing(), client._ask)
     assert tokens(node) == [OLD, OLD, NEW, NEW]
 

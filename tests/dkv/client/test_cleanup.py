@@ -145,7 +145,7 @@ async def test_a_watch_ended_while_connecting_closes_its_connection(ended_by: st
                 await task
             else:
                 writer.write(STREAM_WITHOUT_TOKEN)
-                await until(lambda: watch._response is not None)
+                await until(lambda: (link := watch._turns.get().reading.link) is not None and link.is_in_step)
                 await cancel(task, again=False)
             assert await reader.read() == b""
         finally:

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from dkv.client.kernel.probes import CONFIRMED_INTERVALS_MAX, MEMBERS_INTERVAL_S, MEMBERS_JITTER
 from dkv.client.locking import locks
 from dkv.client.locking.ephemeral import GRID_S, Registration, _KeyLease
+from dkv.client.locking.lease_states import Record
 from dkv.client.locking.renewals import LOCK_CREW, Renewals, Runner
 from dkv.errors import Unreachable
 from dkv.protocol.delays import allowed_s, delay_s_for
@@ -126,7 +127,7 @@ def test_the_wait_in_the_client_shortens_the_delay_and_a_retry_or_a_late_copy_ha
         renewals._renew([lease])
 
     lease, renewals = Lease(), Renewals(None, lambda: clock.now)
-    lease.late_run, renewals._runner, renewals._due[lease] = run, Runner(run), 0.0
+    lease.late_run, renewals._runner, renewals._records[lease] = run, Runner(run), Record(0.0)
     renew(0.0)
     renew(0.5)
     errors.append(Unreachable("No."))
@@ -141,7 +142,7 @@ def test_a_worker_hangs_only_after_its_delay_and_leases_with_a_shorter_one_have_
     renewals = Renewals(None, lambda: 0.0)
     for ttl_s in (0.3, 1, 5, 10, 60):
         lease = Lease()
-        lease.ttl_s, renewals._due[lease] = ttl_s, 0.0
+        lease.ttl_s, renewals._records[lease] = ttl_s, Record(0.0)
         renewals._enqueue(lease, Runner(None), 0.0)
     queues = renewals._queues.values()
     assert [[lease.ttl_s for lease in queue.leases] for queue in queues] == [[0.3, 1], [5], [10, 60]]

@@ -175,7 +175,7 @@ def test_ephemeral_keys_are_renewed_in_one_batch_in_which_only_the_overwritten_k
     replies = [{"val": None, "found": True, "revision": 5}, TAKEN.body, {"val": None, "found": True, "revision": 7}]
     node.script = [Answer(body=replies)]
     with Client(node.address, timeout=60.0) as client:
-        errors = dict(renew_together(leases, lambda call, timeout_s: client._run(call, None, 60.0)))
+        errors = dict(renew_together(leases, lambda call, timeout_s: client._run(call, None, 60.0), lambda _: True))
     assert errors == dict.fromkeys(leases)
     [batch] = node.seen
     assert batch.path == "/?atomic=false"

@@ -3,7 +3,6 @@
 import json
 import math
 import random
-from types import SimpleNamespace
 
 import pytest
 
@@ -64,8 +63,7 @@ def test_a_watch_waits_for_data_until_its_earliest_timer(has_pings, is_noted, is
     watched = Watched(headers={"x-dkv-heartbeat": "3", **(PINGED if has_pings else {})})
     if is_noted:
         watched.watching.note_silence()
-    standby = None if is_standby_done is None else SimpleNamespace(is_done=is_standby_done)
-    assert watched.watching.next_read(watched.reader, standby, quiet_s, 9.0) == read
+    assert watched.watching.next_read(watched.reader, is_standby_done, quiet_s, 9.0) == read
 
 
 def test_a_watch_opens_a_second_connection_at_once_if_the_node_reports_no_leader() -> None:

@@ -165,7 +165,8 @@ def test_a_waiting_lock_request_checks_the_leader_once_a_second_and_moves_to_a_n
     def serve(send, trace, deliver):
         term, leader = (2, C) if run.now >= elected_at else (1, A)
         body = {"rest": leader, "token": 1, "ttl": 10, "waited": 0}
-        run.after(9.0 if send.node == A else 0.002, partial(deliver, reply(body, term=term, leader=leader)))
+        is_waiting = send.node == A and send.is_long
+        run.after(9.0 if is_waiting else 0.002, partial(deliver, reply(body, term=term, leader=leader)))
 
     run = Run(serve)
     run.nodes.hear_leader(A, reply({}).headers)

@@ -237,7 +237,7 @@ def test_an_interrupted_with_block_releases_its_lock(store, at_calls, monkeypatc
             with interrupter.armed(), lock:
                 assert store.holders
             finish_cleanups()
-            assert (client._renewals._due, store.holders, len(lock._entries)) == ({}, set(), 0), interrupter.place
+            assert (client._renewals._records, store.holders, len(lock._entries)) == ({}, set(), 0), interrupter.place
 
 
 @pytest.mark.slow
@@ -250,7 +250,7 @@ def test_an_interrupted_block_leaves_no_ephemeral_key(node, at_calls, monkeypatc
             with interrupter.armed(), key:
                 assert key.revision
             finish_cleanups()
-            assert not client._renewals._due, interrupter.place
+            assert not client._renewals._records, interrupter.place
             assert not node.seen or node.seen[-1].command["cmd"] == "delete", interrupter.place
 
 
@@ -347,3 +347,23 @@ def test_a_failed_thread_start_inside_an_except_block_raises_runtime_error(monke
     except LookupError:
         with pytest.raises(RuntimeError):
             threads.start("dkv-probe", print)
+
+
+@pytest.mark.parametrize("follows", [None, KeyError, RuntimeError])
+def test_a_handlers_exception_in_a_thread_start_reaches_the_program(monkeypatch, follows):
+    class JobTimeout(RuntimeError):
+        pass
+
+    def handler(number, frame):
+        raise JobTimeout
+
+    def start(thread):
+        try:
+            handler(signal.SIGALRM, sys._getframe())
+        finally:
+            if follows is not None:  # As when ``Thread.start`` cleans up what the new thread has cleaned up.
+                raise follows
+
+    monkeypatch.setattr(threading.Thread, "start", start)
+    with pytest.raises(JobTimeout):
+        threads.start("dkv-probe", print)

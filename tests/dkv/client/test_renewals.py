@@ -76,6 +76,10 @@ class Cluster:
         return lease
 
 
+def unconfirmed(renewals):
+    return [record for record in renewals._records.values() if record.state.is_unconfirmed]
+
+
 @pytest.fixture
 def cluster():
     yield (cluster := Cluster())
@@ -153,7 +157,8 @@ def test_a_lock_loss_is_reported_even_while_its_renewal_hangs(cluster):
 
 def test_a_forbidden_key_does_not_make_other_renewals_in_the_same_batch_fail():
     cluster, leases = Cluster(), [Lease("f"), *(Lease(f"a{number}") for number in range(3000))]
-    errors = {lease.name: type(error) for lease, error in renew_together(leases, cluster.run) if error}
+    ends = renew_together(leases, cluster.run, lambda _: True)
+    errors = {lease.name: type(error) for lease, error in ends if error}
     assert errors == {"f": Forbidden}
     assert {lease.renewals for lease in leases[1:]} == {1}
     assert len(cluster.sizes) < 30
@@ -170,7 +175,7 @@ def test_overdue_renewals_are_sent_in_batches_by_a_fallback_while_normal_renewal
     assert len(cluster.stalled) <= KEY_CREW.most
     assert max(other_way.sizes) > 1
     cluster.resume.set()
-    eventually(lambda: len(cluster.renewals._late_at), 0)
+    eventually(lambda: len(unconfirmed(cluster.renewals)), 0)
 
 
 KEPT = conftest.Answer(body={"token": 7, "ttl": 600.0, "waited": 0.0, "val": "v", "revision": 7})
@@ -226,7 +231,7 @@ def test_locks_are_renewed_one_by_one_where_a_batch_is_refused(node, pass_time, 
     node.script = [KEPT, KEPT, conftest.Answer(status=status, body={}), KEPT]
     with Client(node.address) as client, BLOCKS["lock"](client) as one, BLOCKS["lock"](client) as other:
         pass_time(200.0)
-        eventually(lambda: set(client._renewals._due.values()), {200 + locks.RETRY_S})
+        eventually(lambda: {record.due_at for record in client._renewals._records.values()}, {200 + locks.RETRY_S})
         pass_time(201.0)
         eventually(lambda: (one.held_until, other.held_until), (801, 801))
     assert ["token=7" in each.path for each in node.seen[2:5]] == [False, True, True]
@@ -271,6 +276,8 @@ async def test_the_event_loop_takes_over_renewals_while_the_renewal_thread_canno
         assert await asyncio.to_thread(has_failed.wait, PATIENCE_S)
         for now in (300.0, 700.0, 1100.0):
             pass_time(now)
-            await asyncio.to_thread(eventually, lambda: [*client._renewals._late_at.values()], [now + 100])
+            await asyncio.to_thread(
+                eventually, lambda: [each.late_at for each in unconfirmed(client._renewals)], [now + 100]
+            )
             held.check()
         assert len(node.seen) == 4

@@ -357,7 +357,7 @@ def test_only_one_thread_at_a_time_can_enter_an_ephemeral_key(client, seed):
         return entered
 
     assert sum(in_threads(work, seed)) > 0
-    assert not client._renewals._due
+    assert not client._renewals._records
 
 
 def test_threads_share_a_client_a_transaction_a_scan_and_a_watch(client):

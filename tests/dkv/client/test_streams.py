@@ -94,12 +94,13 @@ def watched(request, node):
 
 @pytest.mark.asyncio
 async def test_a_watch_that_is_first_read_after_its_timeout_ends_without_an_error(node, monkeypatch):
-    monkeypatch.setattr("dkv.client.watches.watch_aio.GRACE_S", PATIENCE_S)
+    monkeypatch.setattr("dkv.client.watches.reading.GRACE_S", PATIENCE_S)
     node.script = [raw(HEAD + CHUNKED + chunks(EVENT))]
     async with AsyncClient(node.address, PATIENCE_S) as client:
         watch = client.watch(timeout=PATIENCE_S)
-        watch._ends_at -= 3 * PATIENCE_S
-        watch._clock = lambda clock=watch._clock: clock() + 3 * PATIENCE_S
+        watch._position._ends_at -= 3 * PATIENCE_S
+        reading = watch._turns.get().reading
+        reading._clock = lambda clock=reading._clock: clock() + 3 * PATIENCE_S
         assert [event async for event in watch] == []
     assert float({name.lower(): text for name, text in node.seen[0].headers.items()}["x-dkv-timeout"]) >= 1
 

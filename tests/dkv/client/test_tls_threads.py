@@ -25,7 +25,7 @@ def probe():
 class Lease:
     key, name, ttl_s = None, "l", math.inf
     renewing = lambda self: (yield locks.renew("l", "me", 10, 7), 600)
-    next_at = lambda self, now, error: now if self not in renewals._due else math.inf
+    next_at = lambda self, now, error: now if self not in renewals._records else math.inf
     ends_at = lambda self: math.inf
 
 if sys.argv[3] == "renewal":

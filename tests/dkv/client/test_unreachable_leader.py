@@ -1,9 +1,12 @@
 """A client that reaches only the followers has them forward its calls, and returns to the leader when it can."""
 
+import math
 from functools import partial
 
 import pytest
+from msgspec.structs import replace
 
+from dkv.client.kernel.probes import Probes
 from dkv.client.locking import locks
 from dkv.client.requests import calls
 from dkv.client.requests.routes import PATH
@@ -29,12 +32,14 @@ class Cluster:
         self._is_sharded = is_sharded
         self._forwards = forwards
         self.firewall = None
+        self.commit_s = 0.002
         self.leader = A
         self.term = 1
 
     def _serve(self, send, trace, deliver):
         is_blocked = send.node == A and self.firewall is not None
-        delay_s, outcome = FIREWALLS[self.firewall] if is_blocked else (0.002, self._reply(send))
+        usual_s = 0.002 if send.is_probe else self.commit_s
+        delay_s, outcome = FIREWALLS[self.firewall] if is_blocked else (usual_s, self._reply(send))
         self.run.after(delay_s, partial(deliver, outcome))
 
     def _reply(self, send):
@@ -114,3 +119,61 @@ def test_a_write_without_an_idempotency_id_is_not_resent_via_a_follower_after_an
     cluster.run.finish()
     assert cluster.run.traces[0].end.error.outcome is Outcome.UNKNOWN
     assert [send.node for send in cluster.run.sent if send.request.method == "POST"] == [B, A]
+
+
+def test_a_call_that_is_no_longer_wanted_is_not_retried():
+    cluster = warm_cluster()
+    cluster.firewall = "drops all packets"
+    cluster.run.call(replace(RENEWAL, is_wanted=lambda: not cluster.run.sent))
+    cluster.run.finish()
+    assert [send.node for send in cluster.run.sent if not send.is_probe] == [A]
+    assert cluster.run.traces[-1].end.error.outcome is Outcome.UNKNOWN
+
+
+LOCK = locks.ask("l", "me", 10.0, locks.POLL_S, "label", "one")
+
+
+def warm_cluster(is_sharded=False):
+    cluster = Cluster(is_sharded=is_sharded)
+    cluster.run.nodes.hear_leader(A, reply({}).headers)
+    cluster.repeat(SET, 1)
+    cluster.run.sent.clear()
+    return cluster
+
+
+@pytest.mark.parametrize("call", [SET, RENEWAL, LOCK], ids=["set", "renewal", "lock"])
+@pytest.mark.parametrize("timeout_s", [5, 25, 100])
+@pytest.mark.parametrize("is_sharded", [False, True])
+def test_a_small_call_gets_through_a_follower_within_3_s_whatever_its_timeout(call, timeout_s, is_sharded):
+    cluster = warm_cluster(is_sharded)
+    cluster.firewall = "drops all packets"
+    cluster.run.call(call, timeout_s)
+    cluster.run.finish()
+    trace = cluster.run.traces[-1]
+    assert isinstance(trace.end, Done)
+    assert trace.took_s < 3
+
+
+@pytest.mark.parametrize("call", [SET, LOCK], ids=["set", "lock"])
+def test_a_slow_leader_gets_its_call_once_and_the_check_of_its_link_replaces_another_probe(call, monkeypatch):
+    def requests():
+        cluster = warm_cluster()
+        cluster.commit_s = 8.0
+        cluster.run.call(call, 30)
+        cluster.run.finish()
+        return [(send.node, send.is_probe) for send in cluster.run.sent]
+
+    checking = requests()
+    monkeypatch.setattr("dkv.client.kernel.choice.SILENT_LEADER_S", math.inf)
+    assert len(checking) <= len(requests())
+    assert [sent for sent in checking if sent[0] == A or not sent[1]] == [(A, False), (A, True)]
+
+
+def test_a_leader_that_answers_other_calls_is_not_unreachable_when_a_probe_fails():
+    cluster = warm_cluster()
+    nodes = cluster.run.nodes
+    probes = Probes(nodes)
+    probes.want_link_check(A, 0.0, 2.0)
+    nodes.note_reachable(A)
+    probes.take()[0].report(Failed(Failure.SILENT, "timed out"), 3.0)
+    assert not nodes.is_unreachable(A)

@@ -230,7 +230,7 @@ def test_a_queued_watch_picks_a_node_again_if_another_watch_failed_at_the_same_n
     second.next_step(2)
     assert not second.should_choose_again(2), "there is no better node"
     del first
-    assert second.watches_of_client() == 1
+    assert second.next_step(2).watches == 1
 
 
 @pytest.mark.plain

@@ -34,6 +34,7 @@ def fork(work, fork=os.fork):
     os.close(awaited)
 
     def finish():
+        os.write(go, b"x")  # gevent defers the closing of a pipe.
         os.close(go)
         assert os.waitpid(pid, 0)[1] == 0
 
@@ -46,11 +47,11 @@ def expect(found, wanted):
 
 @pytest.fixture
 def run(start, tmp_path):
-    def run(program, *, has_tls=False):
+    def run(program, *, has_tls=False, patch=""):
         pki = Pki(tmp_path / "pki")
         node = start("n1", *(pki.flags("n1") if has_tls else ()))
         arguments = [node.ready["rest"], node.child.pid, tmp_path / "flags.cache", *[pki.ca] * has_tls]
-        run_python(f"{PRELUDE}\n{program}\nos._exit(0)", *map(str, arguments))
+        run_python(f"{patch}\n{PRELUDE}\n{program}\nos._exit(0)", *map(str, arguments))
 
     return run
 
@@ -218,3 +219,74 @@ def work():
 fork(work)()
 """
     run(program, has_tls=True)
+
+
+def test_a_handlers_runtime_error_reaches_the_program_from_a_childs_first_read(run):
+    run("""
+import pytest
+
+def on_alarm(*_):
+    raise RuntimeError("the job's time is over")
+
+def work():
+    os.kill(int(node), signal.SIGSTOP)
+    signal.signal(signal.SIGALRM, on_alarm)
+    followers.FRESH_S = 20
+    with pytest.raises(RuntimeError, match="the job's time"):
+        signal.setitimer(signal.ITIMER_REAL, 0.2)
+        flags.get("flag")
+
+with client.mirror("flag") as flags:
+    fork(work)()
+    os._exit(0)
+""")
+
+
+PATCHES = {
+    "gevent": "from gevent import monkey; monkey.patch_all()",
+    "eventlet": "import warnings; warnings.simplefilter('ignore'); import eventlet; eventlet.monkey_patch()",
+}
+
+
+@pytest.mark.parametrize("library", PATCHES)
+@pytest.mark.parametrize("has_tls", [False, True], ids=["plain", "TLS"])
+def test_greenlets_share_calls_watches_mirrors_and_leases_and_a_child_watches_on(run, library, has_tls):
+    program = """
+import threading
+
+def add():
+    with client.lock("count", ttl=60):
+        client.set("count", str(int(client.get("count", default=0)) + 1))
+
+with client.mirror("count") as counts, client.watch("count") as watch, client.ephemeral("alive", "1", ttl=60):
+    seen = []
+    workers = [threading.Thread(target=add) for _ in range(5)]
+    workers.append(threading.Thread(target=lambda: seen.extend(next(watch).val for _ in range(5))))
+    for worker in workers:
+        worker.start()
+    for worker in workers:
+        worker.join()
+    expect(seen, list("12345"))
+    eventually(lambda: counts.get("count"), "5")
+    client.set("count", "6")
+    fork(lambda: expect((next(watch).val, counts["count"], client.get("alive")), ("6", "6", "1")))()
+    expect(next(watch).val, "6")
+expect(client.get("alive"), None)
+"""
+    run(program, has_tls=has_tls, patch=PATCHES[library])
+
+
+def test_a_renewal_that_is_open_at_a_fork_does_not_set_the_key_again_in_the_child(run):
+    program = """
+from dkv.client.locking.lease_states import State
+
+with client.ephemeral("alive", "1", ttl=6):
+    (record,) = client._renewals._records.values()
+    os.kill(int(node), signal.SIGSTOP)
+    eventually(lambda: record.state is State.RENEWING and bool(client._pool.busy_connections()), True)
+    finish = fork(lambda: time.sleep(1))
+    os.kill(int(node), signal.SIGCONT)
+finish()
+expect(client.get("alive"), None)
+"""
+    run(program, patch=PATCHES["gevent"])
