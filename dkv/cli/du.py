@@ -54,7 +54,7 @@ def du_command(options: Options, prefix: str, limit: int) -> None:
 
     A folder ends at / or :, and a key in no folder has a row of its own. Memory is the estimate that the quota uses,
     for one copy of the data. It includes the history of kept keys, and not locks. The keys are read page by page, so
-    the result is not of one moment.
+    the result is not of one moment, and keys that move between groups meanwhile may be missed or counted twice.
 
     \b
     Examples:

@@ -55,6 +55,7 @@ def cluster(tmp_path_factory):
         cluster = SecuredCluster(testbed)
         with cluster.root:
             eventually(lambda: cluster.root.shards()["settled"])
+            cluster.root.set_shards(balance=False, timeout=PATIENCE_S)  # The load would move slots.
             yield cluster
     finally:
         testbed.down()
