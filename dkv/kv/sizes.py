@@ -14,7 +14,7 @@ from dkv.kv.versions import names
 from dkv.protocol.folders import folder_of
 from dkv.slots import slot_of
 
-SIZED_NAMES_MAX: Final = 4 * PAGE_KEYS_MAX
+SIZED_NAMES_MAX: Final = 2 * PAGE_KEYS_MAX
 """How many items of the key index one page examines. That takes about as long as one page of a scan."""
 
 FOLDERS_MAX: Final = PAGE_KEYS_MAX // 2
