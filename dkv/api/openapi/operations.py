@@ -130,19 +130,6 @@ KEYS: Final[Mapping[str, OperationDoc]] = {
         answered={"counted": {"count": 3}},
         errors=(*READ, UpgradePending),
     ),
-    "GET /v1/du": OperationDoc(
-        id="measureFolders",
-        tag="Keys",
-        summary="The keys and memory of each folder below a prefix, page by page",
-        detail="A folder ends at `/` or `:`. Add up the pages of all `groups`, with and without `history`.",
-        parameters=scans.DU_PARAMETERS,
-        headers=("X-DKV-Timeout",),
-        answer=SizesPage,
-        answered={
-            "last page": {"sizes": [{"name": "app/", "count": 3, "memory_bytes": 520}], "next": None, "groups": [1]}
-        },
-        errors=READ,
-    ),
     "GET /v1/wait/{key}": OperationDoc(
         id="waitForKey",
         tag="Keys",
@@ -351,6 +338,19 @@ CLUSTER: Final[Mapping[str, OperationDoc]] = {
                 "folders": [{**_RATES, "name": "shop/"}],
             }
         },
+    ),
+    "GET /v1/du": OperationDoc(
+        id="measureFolders",
+        tag="Cluster",
+        summary="The keys and memory of each folder below a prefix, page by page",
+        detail="A folder ends at `/` or `:`. Add up the pages of all `groups`, with and without `history`.",
+        parameters=scans.DU_PARAMETERS,
+        headers=("X-DKV-Timeout",),
+        answer=SizesPage,
+        answered={
+            "last page": {"sizes": [{"name": "app/", "count": 3, "memory_bytes": 520}], "next": None, "groups": [1]}
+        },
+        errors=READ,
     ),
     "GET /nodes": OperationDoc(
         id="listNodes",

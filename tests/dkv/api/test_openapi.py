@@ -150,9 +150,12 @@ VALUES = {"id": "me", "ttl": "30", "prefix": "x"}
 ONE_OF_SEVERAL = {"GET /v1/history": {"prefix": "y"}}
 """For the routes that require one of several parameters, which OpenAPI cannot express."""
 ASKED = [
-    place for place, about in OPERATIONS.items() if about.parameters and not re.search("watch|wait|history/", place)
+    place for place, about in OPERATIONS.items() if about.parameters and not re.search("watch|wait|history/|top", place)
 ]
-"""The routes that change the history need a real store, and none of their parameters has a default."""
+"""The routes that change the history need a real store, and none of their parameters has a default.
+
+Watches, waits and the sample of ``top`` take time, and the last tells how much.
+"""
 
 
 async def outcome(start_edge: Any, place: str, query: dict[str, Any]) -> tuple[Any, ...]:

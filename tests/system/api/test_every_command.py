@@ -300,7 +300,9 @@ def reads_at(level):
         ),
         "count": reading(f"/v1/count?prefix=KEY&level={level}", {"count": 1}, lambda c, key, _: c.count(key, level), 1),
         "lock": reading(f"/v1/locks/KEY?level={level}", HELD, lambda c, key, _: c.lock_state(key, level), HELD),
-        "locks": reading(f"/v1/locks?prefix=KEY&level={level}", {"locks": [HELD]}),
+        "locks": reading(
+            f"/v1/locks?prefix=KEY&level={level}", {"locks": [HELD]}, lambda c, key, _: c.locks(key, level), [HELD]
+        ),
     }
     return {f"{name} at {level}": row for name, row in rows.items()}
 

@@ -131,6 +131,7 @@ def single_keys_by_command(dkv, key, value):
     dkv("renew", key, "--ttl", 7200)
     found = dkv.json("get", key, "--meta")
     assert (value_in(found), found["ttl"] > 3600) == (value, True)
+    assert dkv.json("du", key)["total"]["memory_bytes"] > len(value)
     assert dkv.json("delete", key)["found"]
 
 
@@ -219,6 +220,7 @@ def watches_by_command(dkv, key, value):
 def locks(client, key, value):
     with client.lock(key, ttl=600, label="me") as lock:
         assert client.lock_state(key).holder.token == lock.token
+        assert [each.holder.label for each in client.locks(key)] == ["me"]
     with client.election(key).campaign("leader", ttl=600):
         assert client.election(key).leader().label == "leader"
     assert client.lock_state(key, "strong").holder is None
@@ -233,7 +235,12 @@ def ephemeral_keys(client, key, value):
 def locks_by_command(dkv, key, value):
     with dkv.process("lock", key, "--ttl", "600") as output:
         assert int(output.readline()) == dkv.client.lock_state(key).holder.token
+        assert [each["name"] for each in dkv.json("locks", key)] == [key]
     assert dkv.client.lock_state(key).holder is None
+
+
+def top_by_command(dkv, key, value):
+    assert dkv.json("top", "--time", 0.1)["nodes"]
 
 
 def unlocking(client, key, value):
@@ -341,6 +348,7 @@ OPERATIONS = {
     "ephemeral": Operation(ephemeral_keys, None),
     "unlock": Operation(unlocking, unlocking_by_command, has_value=False, is_for_admins=True),
     "backup": Operation(None, backups_by_command, has_value=False, is_for_admins=True),
+    "top": Operation(None, top_by_command, has_value=False, is_for_admins=True),
     "history": Operation(history, history_by_command, is_for_admins=True),
     "shards": Operation(shards, shards_by_command, has_value=False, is_for_admins=True, needs="groups"),
     "tokens": Operation(tokens, tokens_by_command, has_value=False, is_for_admins=True, needs="tokens"),

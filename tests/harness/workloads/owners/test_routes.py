@@ -51,6 +51,8 @@ UNUSED = {
     "it is the same text whatever happens": ["GET /", "GET /docs", "GET /openapi.json", "POST / ping", "GET /livez"],
     "it is one node's view or estimate, for which no answer is wrong under faults": [
         *("GET /leader", "GET /metrics", "GET /v1/shards figures"),
+        *("GET /v1/top", "GET /v1/top time"),
+        *("GET /v1/du", "GET /v1/du prefix", "GET /v1/du group", "GET /v1/du history", "GET /v1/du token"),
         *("GET /readyz", "GET /readyz groups", "GET /readyz slow", "GET /readyz verbose", "GET /readyz wait"),
     ],
     "chaos checks the whole history, so it neither filters nor removes any": [
