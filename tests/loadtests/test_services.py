@@ -1,5 +1,7 @@
 """What a load test decides about a user's services: their events, their users' pace, and who is to blame."""
 
+import subprocess
+import sys
 from argparse import Namespace
 
 import pytest
@@ -8,7 +10,7 @@ from dkv_harness.load.counters import bottleneck
 from dkv_harness.load.counters.bottleneck import LoadedApplication
 from dkv_harness.load.counters.window import Window
 from dkv_harness.load.options import flags, named_setup
-from dkv_harness.results.causes import Limiter, NodeProfile, Profile, ServiceProfile
+from dkv_harness.results.causes import Diagnosis, Limiter, NodeProfile, Profile, ServiceProfile
 from dkv_harness.results.diagnosis.order import diagnose
 
 SERVICES = ("shop", "job-n9")
@@ -79,3 +81,34 @@ def test_a_service_is_the_cause_if_one_process_or_the_machine_is_full_of_it(serv
     limited_by = bottleneck.of_step(window, 0, diagnosis, LoadedApplication(profile.services))
     assert limited_by.startswith("the cluster: n1" if cause is Limiter.NODE_CPU else "the service: ")
     assert ("answered too slowly" in limited_by) == (cause is Limiter.UNCLEAR)
+
+
+@pytest.mark.parametrize(("commit_ms", "named"), [(60, "the cluster: a commit took 60 ms"), (3, "the service: ")])
+def test_an_idle_service_is_not_blamed_for_slow_commits(commit_ms, named, monkeypatch):
+    window = Window(0)
+    window.ended_s = 5
+    window.nodes = {"n1": NodeProfile(cpu=0.1, commit_ms=commit_ms)}
+    monkeypatch.setattr(type(window.latencies), "mean_ms", lambda _: 110)
+    application = LoadedApplication({"shop": ServiceProfile(0.03, 0.03)})
+    assert bottleneck.of_step(window, 0, Diagnosis(), application).startswith(named)
+
+
+HOSTS = """
+from dkv_harness.load.cluster.service_hosts import is_of_service
+
+for attributes, test_host, expected in [
+    ({}, None, True),
+    ({"host": "http://shop/api"}, None, True),
+    ({"host": "http://127.0.0.1:8001"}, None, False),
+    ({"needs_dkv": True}, None, False),
+    ({}, "http://localhost:9000", False),
+    ({"host": "http://localhost:9000"}, "http://shop", True),
+]:
+    user = type("Shopper", (), {"host": None, **attributes})
+    assert is_of_service(user, test_host, {"shop": "http://127.0.0.1:800"}) == expected, (attributes, test_host)
+"""
+
+
+@pytest.mark.slow
+def test_a_service_is_loaded_only_by_users_that_have_it_as_their_host():
+    subprocess.run([sys.executable, "-c", HOSTS], check=True)  # Importing Locust patches the process.

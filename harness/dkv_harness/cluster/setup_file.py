@@ -36,6 +36,8 @@ SERVICES = "services"
 KEYS = {flag_of(name).removeprefix("--"): name for name in OF_UP}
 """Maps each key that describes the cluster to its option of ``ClusterSpec``."""
 SERVICE_KEYS = ("command", "ready", "ready-timeout", "env")
+_SECRET_NAME = re.compile(r"SECRET|CREDENTIAL|(^|_)(PASS|PWD|KEY|PASSPHRASE)$", re.IGNORECASE)
+"""The names of variables that hold secrets, besides those that ``masking`` knows of options."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -257,5 +259,6 @@ def _variable(name: str, value: object) -> str:
         raise ValueError("a variable's name has only letters, digits and _")
     if type(value) not in (str, int) or "\0" in str(value):
         raise ValueError('expected a text in quotes, such as "1"')
-    masking.hide_option([name], str(value))
+    is_long = len(str(value)) >= masking.SHORT_CHARACTERS  # Otherwise it may be a setting, as in SECRET_TTL.
+    masking.hide_option([name], str(value), is_secret=is_long and _SECRET_NAME.search(name) is not None)
     return str(value)

@@ -146,8 +146,8 @@ def _check_same(run_dir: RunDir, known: Roster, count: int | None, encrypted: bo
     """Raise Refused if the options ask for a different cluster than the directory holds."""
     if count not in (None, len(known.nodes)):
         raise Refused(
-            f"{run_dir.path} holds a cluster of {len(known.nodes)} ({', '.join(known.names)}): `dkv-harness up` "
-            "without a number starts it again, then `add` and `leave` change its size; `clean` deletes it"
+            f"{run_dir.path} holds a cluster of {len(known.nodes)} ({', '.join(known.names)}): `dkv-harness up "
+            f"{len(known.nodes)}` starts it again, then `add` and `leave` change its size; `clean` deletes it"
         )
     if encrypted and not known.encrypted:
         raise Refused(

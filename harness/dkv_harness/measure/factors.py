@@ -205,7 +205,8 @@ def variants_of(
         chosen = dict(zip(factors, reversed(texts), strict=True))
         options = _options({**fixed, **chosen})
         spec = setup.spec({**options, "port_offset": port_offset or None})
-        _options({"nodes": str(spec.count)} if "nodes" in setup.options else {})  # The machine may be too small.
+        if "nodes" in setup.options:
+            _options({"nodes": str(spec.count)})  # Raises if the machine is too small for the file's nodes.
         _check_fits(spec)
         load_flags = {option: value for option, value in options.items() if option.startswith("--")}
         values = tuple(factors[name][text] for name, text in chosen.items())

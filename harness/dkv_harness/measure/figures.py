@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from dkv_harness.load.counters.bottleneck import CLUSTER, SERVICE
 from dkv_harness.load.counters.requirement import Term
 from dkv_harness.measure.factors import RATE_FLAG, Variant
 from dkv_harness.measure.files import SEARCH
@@ -20,8 +21,6 @@ COMMON_SHARE = 0.5
 
 Closer to a limit, latency would mostly reflect the length of a queue.
 """
-CLUSTER = "the cluster"
-SERVICE = "the service"
 UNDER_TEST = (CLUSTER, SERVICE)
 """The bottlenecks with which a limit is a result. Any other, such as the load generator, hides the real limit."""
 

@@ -113,7 +113,7 @@ class Series:
     async def _run_unpaced(self) -> None:
         say(
             "skipping the search for the maximum throughput, since the locustfile has no KvUser: its users keep "
-            "their own pace"
+            "their own pace, unless --setup or --rate is given"
         )
         if self._locust.rate_per_s:
             self._curve.warnings.append("--dkv-rate has no effect: no user is a KvUser")

@@ -9,6 +9,7 @@ from dkv_harness.cluster.configuration.layout import Layout
 from dkv_harness.cluster.configuration.service import Service
 from dkv_harness.cluster.configuration.spec import ClusterSpec
 from dkv_harness.errors import UsageError
+from dkv_harness.runtime import masking
 
 WHOLE = """\
 nodes = 5
@@ -130,3 +131,13 @@ def test_services_need_dkv_and_a_missing_file_is_named(read, tmp_path):
         read(SHOP).spec({"system": "etcd"})
     with pytest.raises(UsageError, match=r"other\.toml: there is no such file"):
         setup_file.read(tmp_path / "other.toml")
+
+
+@pytest.mark.parametrize(
+    ("name", "is_secret"),
+    [("SECRET_KEY", True), ("STRIPE_SECRET_KEY", True), ("DB_PASS", True), ("KEY_PREFIX", False), ("COMPASS", False)],
+)
+def test_the_value_of_a_variable_with_a_secrets_name_is_masked(read, monkeypatch, name, is_secret):
+    monkeypatch.setattr(masking, "_hidden", {})
+    read(f'[services.shop]\ncommand = "x"\nenv = {{ {name} = "hunter22" }}')
+    assert masking.masked("it is hunter22") == ("it is ***" if is_secret else "it is hunter22")

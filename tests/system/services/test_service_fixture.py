@@ -1,9 +1,12 @@
 """``dkv_cluster(setup=…)`` starts a user's services, and pytest says if a test's faults met no request."""
 
+import signal
 import sys
+import time
 import urllib.error
 
 import pytest
+from dkv_harness.cluster.supervision.supervisor import SURVIVED_S
 
 from dkv.client import Client
 from tests.system.locust_command import run
@@ -61,6 +64,25 @@ def test_pytest_warns_if_the_faults_were_over_before_the_first_request(dkv_clust
         late.incr("visits")
     with pytest.warns(UserWarning, match="no request of the test met its faults"):
         cluster.stop()
+
+
+def test_a_watch_that_stays_open_meets_the_faults(dkv_cluster):
+    cluster = dkv_cluster(n=1, faults="pause", seed=6, time_s=4)
+    with Client(cluster.addresses, 30) as client, client.watch("k"):
+        eventually(lambda: not cluster.tormented)
+        cluster.stop()  # A warning would be an error.
+
+
+def test_a_service_that_crashes_after_it_has_survived_a_signal_fails_the_test(dkv_cluster, tmp_path):
+    service = """[services.job]\ncommand = "trap '' HUP; until [ -e go ]; do sleep 0.1; done" """
+    setup = write_setup(tmp_path, "nodes = 1", service)
+    cluster = dkv_cluster(setup=setup)
+    cluster.cluster.kill("job", signal.SIGHUP)
+    time.sleep(2 * SURVIVED_S)
+    setup.with_name("go").touch()
+    eventually(lambda: not cluster.cluster.survey().services[0].pid)
+    with pytest.raises(AssertionError, match="the service job crashed"):
+        cluster.check_services()
 
 
 def test_a_service_that_crashes_fails_a_test_that_asks_for_no_verdict(tmp_path):

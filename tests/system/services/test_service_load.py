@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 JSON_USER = Path(__file__).parents[3] / "loadtests" / "kv_json.py"
 SHOPPERS = """
 import dkv_harness.load.dkv_users
-from locust import FastHttpUser, HttpUser, constant, events, task
+from locust import FastHttpUser, HttpUser, TaskSet, constant, events, task
 
 class Slow(HttpUser):
     wait_time = constant(60)
@@ -31,11 +31,14 @@ class Slow(HttpUser):
 
 class Fast(FastHttpUser):
     host = "http://shop"
-    wait_time = constant(60)
 
     @task
-    def work(self):
-        self.client.get("/work", name="fast")
+    class Visit(TaskSet):
+        wait_time = constant(60)
+
+        @task
+        def work(self):
+            self.client.get("/work", name="fast")
 
 @events.test_start.add_listener
 def tell(environment, **_):

@@ -43,7 +43,8 @@ def wait_ready(run_dir: RunDir, names: Collection[str], cancelled: threading.Eve
         waited_s = time.monotonic() - began_s
         for name, facts in _facts(run_dir).items():
             if name in names and not facts["running"]:
-                raise NodeDied(name, facts["exit_code"], _end_of_log(run_dir, facts))
+                advice = [] if facts["exit_code"] else ["(a service's command must stay in the foreground)"]
+                raise NodeDied(name, facts["exit_code"], [*_end_of_log(run_dir, facts), *advice])
             if name not in waiting:
                 continue
             why_not = _why_not_ready(facts) if facts["ready"] else ""

@@ -9,6 +9,7 @@ from dkv_harness.cluster.configuration.rundir import RunDir
 
 METRIC = "dkv_http_requests_total"
 _COUNTER = re.compile(rb"^dkv_http_requests_total\{(.*)\} (\S+)$", re.MULTILINE)
+_WATCHERS = re.compile(rb"^dkv_http_watchers [1-9]", re.MULTILINE)
 _FOR_DATA = re.compile(rb'route="(/|/v1/(?!shards|tokens)[^"]*)"')
 
 
@@ -21,13 +22,20 @@ def served_in(metrics: bytes) -> int | None:
 
 def served_by_nodes(run_dir: RunDir) -> dict[str, int]:
     """Ask the running nodes of a testbed how many data requests each has answered. Raises HarnessError."""
-    processes = observe.processes(run_dir)
-    requests = [(processes.member(name).rest, f"/metrics?name%5B%5D={METRIC}") for name in processes.running]
-    replies = get_all(requests, observe.STATUS_S, security.credentials(run_dir))
-    counts = {
-        name: served_in(reply.raw) if reply else None for name, reply in zip(processes.running, replies, strict=True)
-    }
+    counts = {name: served_in(metrics) for name, metrics in _read(run_dir, METRIC).items()}
     return {name: count for name, count in counts.items() if count is not None}
+
+
+def is_watched(run_dir: RunDir) -> bool:
+    """Whether a watch is open at a node. It counts as a request only when it begins or ends. Raises HarnessError."""
+    return any(_WATCHERS.search(metrics) for metrics in _read(run_dir, "dkv_http_watchers").values())
+
+
+def _read(run_dir: RunDir, metric: str) -> dict[str, bytes]:
+    processes = observe.processes(run_dir)
+    requests = [(processes.member(name).rest, f"/metrics?name%5B%5D={metric}") for name in processes.running]
+    replies = get_all(requests, observe.STATUS_S, security.credentials(run_dir))
+    return {name: reply.raw for name, reply in zip(processes.running, replies, strict=True) if reply}
 
 
 class Traffic:

@@ -300,6 +300,8 @@ class Supervisor:
         for child in children:
             if number not in _HARMLESS:
                 child.asked = "kill"
+            if child.name in self._services and number in _MAY_RELOAD:
+                asyncio.get_running_loop().call_later(SURVIVED_S, _forget_signal, child, child.pid)
             child.is_ending |= child.running and number == signal.SIGKILL
             child.throttle(1)  # The throttle's SIGCONT would undo a pause.
             child.signal(number)
@@ -467,6 +469,16 @@ class Supervisor:
 
 
 _HARMLESS = (signal.SIGSTOP, signal.SIGCONT)
+_MAY_RELOAD = (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, signal.SIGWINCH, signal.SIGTTIN, signal.SIGTTOU)
+SURVIVED_S = 1.0
+"""A service that still runs this long after one of ``_MAY_RELOAD`` has handled it, so a later exit is a crash."""
+
+
+def _forget_signal(child: Child, pid: int | None) -> None:
+    if child.running and child.pid == pid and child.asked == "kill" and not child.is_ending:
+        child.asked = "start"
+
+
 """The signals that do not end a process. If a node exits after one of these, the exit is not recorded as a kill."""
 
 

@@ -23,3 +23,9 @@ def resolved(host: object, urls: Mapping[str, str]) -> object:
         return host
     name, slash, path = host.removeprefix("http://").partition("/")
     return urls[name] + slash + path if name in urls else host
+
+
+def is_of_service(user_class: Any, test_host: str | None, urls: Mapping[str, str]) -> bool:
+    """Whether the users of a class have a service as their host. ``test_host`` overrides that of the class."""
+    host = resolved(test_host or user_class.host or default_for(user_class, urls), urls)
+    return any(f"{host}/".startswith(f"{url}/") for url in urls.values())

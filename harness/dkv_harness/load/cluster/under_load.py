@@ -186,6 +186,12 @@ class UnderLoad(ABC):
         """Return the names of the services that events may name. It works before ``aim``."""
         return []
 
+    def is_service_loaded(self) -> bool:
+        environment = self._environment
+        return any(
+            service_hosts.is_of_service(user, environment.host, self.services) for user in environment.user_classes
+        )
+
     def aim_for_now(self, events: Sequence[Event], *, may_start: bool) -> None:
         """Find the cluster provisionally, so that ``default_host`` is set before the locustfile's event listeners run.
 

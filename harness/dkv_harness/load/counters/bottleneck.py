@@ -36,6 +36,11 @@ The time that the cluster would need for all requests in flight must be at least
 SLOWDOWN_MIN times its usual latency. A step of ``--dkv-find-limit`` starts with too few users to exceed that. So a
 burst of requests from a load generator that fell behind is not mistaken for a backlog.
 """
+COMMIT_SHARE_MIN = 0.4
+"""If one commit takes this share of a service's mean latency, the cluster is its bottleneck.
+
+A write also waits for the commit before its own, so its latency is up to twice that of a commit.
+"""
 CLUSTER = "the cluster"
 SERVICE = "the service"
 LIMIT_CPU = "give the nodes less CPU with `dkv-harness up --cpu`"
@@ -134,6 +139,12 @@ def of_step(window: Window, usual_s: float, diagnosis: Diagnosis, application: L
     if window.late_p99_ms > p99_ms / 2 > 0 and not has_backlog:
         return f"the load generator, whose lateness was over half of the p99; {advice}"
     if application and application.services:
+        commit_ms = max((node.commit_ms or 0 for node in window.nodes.values()), default=0)
+        mean_ms = window.latencies.mean_ms() or 0
+        if diagnosis.cause in (Limiter.DISK, Limiter.NETWORK):
+            return f"{CLUSTER}: {diagnosis.sentence}; {application.usage}"
+        if commit_ms > COMMIT_SHARE_MIN * mean_ms > 0:
+            return f"{CLUSTER}: a commit took {commit_ms:.0f} ms, and a request {mean_ms:.0f} ms; {application.usage}"
         guess = "it may lack workers, or wait for dkv or for a core"
         return f"{SERVICE}: it answered too slowly, and {application.usage}; {guess}"
     idle = 1 - cores.running - cores.waiting

@@ -17,6 +17,9 @@ from dkv_harness.results.event_result import STALL_MARGIN_MS, EventResult
 from dkv_harness.results.request_log import Alike
 from dkv_harness.runtime.node_names import listed
 
+RATIO_REQUESTS_MIN = 10
+"""With fewer requests in a window, those in flight at its ends would distort the services' requests for each."""
+
 
 def of_locust(window: Window) -> Iterator[Reading]:
     """Yield the readings of Locust's own resource counters, for the report's charts.
@@ -56,6 +59,8 @@ def profile_of(window: Window, resources: Resources, *, has_cluster: bool = True
 
 def dkv_requests_of(window: Window, resources: Resources) -> float | None:
     """Return how many requests the services sent to dkv for each successful request of a window."""
+    if window.latencies.successes() < RATIO_REQUESTS_MIN:
+        return None
     ratio = resources.mean(Quantity.DKV_REQUESTS, window.began_s, window.ended_s)
     return None if ratio is None else round(ratio, 3)
 
@@ -84,6 +89,7 @@ class Evidence:
     """The table of events. Its first row is the quiet window."""
     requests: Callable[[], Iterable[Alike]] = tuple
     resources: Resources = field(default_factory=Resources)
+    is_of_service: bool = False
 
 
 def diagnosis_of(window: Window, profile: Profile, terms: Sequence[Term], level: str, evidence: Evidence) -> Diagnosis:

@@ -1,5 +1,7 @@
 """Paces the requests that an application's users send through Locust's HTTP clients."""
 
+from collections.abc import Callable
+from functools import partial
 from time import perf_counter
 from typing import Any
 
@@ -15,16 +17,16 @@ from dkv_harness.load.patches.http_clients import PacedEvent
 class PacedUser:
     """Makes the requests of one user's tasks wait for the schedule, which replaces the user's ``wait_time``.
 
-    A request of ``on_start`` does not wait. It is usually a login, which then ends within the warm-up, and neither
-    takes the place of a task's request nor counts in the latency.
+    A request of the user's ``on_start`` does not wait. It is usually a login, which then ends within the warm-up, and
+    neither takes the place of a task's request nor counts in the latency.
     """
 
     def __init__(self, user: Any, pacer: Pacer) -> None:
         self._class_name = type(user).__name__
         self._pacer = pacer
-        self._own_wait_time = user.wait_time
         self._has_waited = False
-        user.wait_time = self._wait_time
+        user.dkv_pacing = self
+        self.replace_wait_time(user)
         PacedEvent(user.client, self._wait_until_due)
 
     def _wait_until_due(self) -> float:
@@ -33,10 +35,14 @@ class PacedUser:
         self._has_waited = True
         return self._pacer.wait_until_due(self._class_name)
 
-    def _wait_time(self) -> float:
+    def replace_wait_time(self, owner: Any) -> None:
+        """``owner`` is the user, or one of its task sets."""
+        owner.wait_time = partial(self._wait_time, owner.wait_time)
+
+    def _wait_time(self, own_wait_time: Callable[[], float] | None) -> float:
         """Keep the user's own wait after a task without a paced request, which would otherwise repeat at full speed."""
         has_waited, self._has_waited = self._has_waited, False
-        return 0.0 if has_waited or not self._own_wait_time else float(self._own_wait_time())
+        return 0.0 if has_waited or not own_wait_time else float(own_wait_time())
 
 
 def pace(user: Any, pacer: Pacer) -> None:

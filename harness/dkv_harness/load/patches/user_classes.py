@@ -58,6 +58,8 @@ def _on_start(inner: Method) -> None:
 
 
 def _run_tasks(inner: Method, tasks: Any) -> None:
+    if (pacing := getattr(tasks.user, "dkv_pacing", None)) is not None:
+        pacing.replace_wait_time(tasks)
     tasks.on_stop = RAISED.noting(USER, tasks.on_stop)
     try:
         inner(tasks)

@@ -578,6 +578,7 @@ class CoordinatingRun(Run):
     def _happened(self) -> Happened:
         return replace(
             self._events.happened(self.ledger.frozen_s, self._stopped_s),
+            is_of_service=self.cluster.is_service_loaded(),
             steps=self._course.steps,
             stages=self._course.stages,
             requests_by_locust=self.environment.stats.total.num_requests,

@@ -166,7 +166,8 @@ class Verdict:
         listed = self.costs[: len(self.plan.schedule) + 1] if self.plan.events else []
         windows = by_window.results(self.plan.terms, listed, self.evidence.requests())
         is_of_application = not (self.plan.has_our_users or self.plan.has_fleet)
-        application = LoadedApplication(self.profile.services) if is_of_application else None
+        services = self.profile.services if self.evidence.is_of_service else {}
+        application = LoadedApplication(services) if is_of_application else None
         why_not_light = self.load.observed.why_not_light if self.load else ""
         return msgspec.structs.replace(
             self.shown.latencies.result(self.shown.seconds),
