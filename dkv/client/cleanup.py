@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
+lazy import asyncio
 
 from dkv.client import threads
 
@@ -34,8 +35,6 @@ async def detach_and_wait(work: Callable[[], None]) -> None:
 
     If the waiting task is cancelled, the wait ends but the work continues.
     """
-    import asyncio  # Imported here to keep the blocking client's import fast.
-
     loop = asyncio.get_running_loop()
     done = asyncio.Event()
 

@@ -5,14 +5,13 @@ Both clients use it. It does no I/O; the clock and the random generator for ids 
 Invariant: with ``read_your_writes``, every read asks for a state at least as new as the highest index seen before it.
 """
 
-from __future__ import annotations
-
 import math
 from collections import ChainMap
 from collections.abc import Callable, Iterable, Sequence
 from copy import copy
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy import random
 
 from msgspec.structs import replace
 
@@ -41,10 +40,6 @@ from dkv.client.watches.watching import MirrorTerms, Watching
 from dkv.errors import BadArgument, DkvError, MembershipRefused
 from dkv.protocol import client_names
 from dkv.slots import HOME, slot_of
-
-if TYPE_CHECKING:
-    import random
-
 
 PROCESSES_MAX = 1_000_000
 """The range of the Jepsen process numbers that clients in one OS process can use in a recorded history.

@@ -1,33 +1,29 @@
 """The base of both clients: their state in each process, and their creation from variables or from a pickle."""
 
-from __future__ import annotations
-
 import os
+import random
 import threading
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, Self, TypedDict, Unpack
+import time
+from collections.abc import Callable, Iterable
+from typing import Any, Final, Self, TypedDict, Unpack
 
 from dkv.client import forks
 from dkv.client.access import read_token
+from dkv.client.history import History
 from dkv.client.kernel.nodes import parse_addresses
+from dkv.client.kernel.retry import Retry
 from dkv.client.locking.ephemeral import Owner
 from dkv.client.locking.locks import new_renewals
 from dkv.client.locking.renewals import Renewals, Runner
+from dkv.client.observers import OnCall
 from dkv.client.outages import Health, Subject
 from dkv.client.process_state import ProcessState
+from dkv.client.requests.arguments import Duration, ReadLevel
 from dkv.client.session import Session, process_in
+from dkv.client.transport.trust import Trust
+from dkv.client.watches.watching import MirrorTerms, Watching
 from dkv.errors import BadArgument
 from dkv.runtime.certificates import explain
-
-if TYPE_CHECKING:
-    import random
-    from collections.abc import Iterable
-
-    from dkv.client.history import History
-    from dkv.client.kernel.retry import Retry
-    from dkv.client.observers import OnCall
-    from dkv.client.requests.arguments import Duration, ReadLevel
-    from dkv.client.transport.trust import Trust
 
 DEFAULT_NODES: Final = "127.0.0.1:30001"
 
@@ -53,10 +49,48 @@ class Settings(TypedDict, total=False):
 
 
 class Configured[S: ProcessState]:
-    """The base of both clients, whose constructors take ``Settings``."""
+    """The base of both clients. ``Client`` describes the arguments."""
 
-    def __init__(self, state: S) -> None:
-        self._clock = state.session.clock
+    _new_state: Callable[[Session], S]
+
+    def __init__(
+        self,
+        nodes: str | Iterable[str],
+        timeout: Duration = 5.0,
+        level: ReadLevel = "linearizable",
+        retry: Retry | None = None,
+        history: History | None = None,
+        *,
+        session: bool = False,
+        idempotent: bool = True,
+        process: int = 0,
+        clock: Callable[[], float] = time.monotonic,
+        rng: random.Random | None = None,
+        token: str | None = None,
+        ca: Trust = None,
+        spread_reads: bool = False,
+        name: str | None = None,
+        on_call: OnCall | None = None,
+    ) -> None:
+        own_session = Session(
+            nodes,
+            timeout_s=timeout,
+            level=level,
+            retry=retry,
+            read_your_writes=session,
+            idempotent=idempotent,
+            history=history,
+            process=process,
+            clock=clock,
+            rng=rng or random.SystemRandom(),
+            token=token,
+            ca=ca,
+            spreads_reads=spread_reads,
+            name=name,
+            on_call=on_call,
+        )
+        state = self._new_state(own_session)
+        self._clock = clock
         self._process_states = forks.PerProcess(state, type(state).for_child)
 
     @property
@@ -81,6 +115,13 @@ class Configured[S: ProcessState]:
     def _health(self, subject: Subject) -> Health:
         states = self._process_states
         return Health(lambda: states.get().outages, subject)
+
+    def _watching(
+        self, prefix: str, token: str | None, key: str | None, timeout_s: float, mirror: MirrorTerms | None
+    ) -> Watching:
+        health = self._health(Subject.WATCH) if mirror is None else mirror.health
+        with self._own_lock():
+            return self._session.watching(prefix, token, key, timeout_s, mirror=mirror, health=health)
 
     def _key_owner(self) -> Owner:
         session = self._session

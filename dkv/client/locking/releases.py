@@ -11,12 +11,14 @@ import math
 import threading
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Generator
 from contextlib import suppress
 from functools import partial
 from typing import Final
 from weakref import WeakSet
+lazy import asyncio
 
+from dkv.client.generators import await_steps, run_steps
 from dkv.client.waits import LEAST_S, is_outage
 from dkv.errors import DkvError, Outcome, Timeout
 
@@ -132,6 +134,19 @@ class ReleaseQueue:
             raise release.error
 
 
+def _attempts[T](queue: ReleaseQueue, release: Release) -> Generator[float, T, T]:
+    """Yield the timeout of each attempt, and return the result of the one that succeeds."""
+    while True:
+        left_s = queue.begin_attempt(release)
+        try:
+            result = yield left_s
+        except DkvError as error:
+            queue.note_error(release, error)
+        else:
+            queue.note_success()
+            return result
+
+
 def send[T](queue: ReleaseQueue, attempt: Callable[[float], T], timeout_s: float) -> T:
     """Wait until ``queue`` lets this release be sent, and then call the blocking ``attempt(timeout_s)``.
 
@@ -145,15 +160,7 @@ def send[T](queue: ReleaseQueue, attempt: Callable[[float], T], timeout_s: float
         queue.enter(release)
         while not release.is_admitted:
             admitted.acquire(timeout=queue.left_s(release))
-        while True:
-            left_s = queue.begin_attempt(release)
-            try:
-                result = attempt(left_s)
-            except DkvError as error:
-                queue.note_error(release, error)
-            else:
-                queue.note_success()
-                return result
+        return run_steps(_attempts(queue, release), attempt)
     finally:
         queue.leave(release)
 
@@ -164,8 +171,6 @@ async def send_async[T](queue: ReleaseQueue, attempt: Callable[[float], Awaitabl
     The timeout starts only in the event loop's next pass. Thousands of ``async with`` blocks may end in the same pass.
     That pass then takes seconds, during which no release can be sent.
     """
-    import asyncio  # Imported here to keep the blocking client's import fast.
-
     loop = asyncio.get_running_loop()
     release = Release(queue.clock(), timeout_s)
     loop.call_soon(queue.restart, release)
@@ -173,22 +178,12 @@ async def send_async[T](queue: ReleaseQueue, attempt: Callable[[float], Awaitabl
         queue.enter(release)
         if not release.is_admitted:
             await _wait_for_admission(queue, release)
-        while True:
-            left_s = queue.begin_attempt(release)
-            try:
-                result = await attempt(left_s)
-            except DkvError as error:
-                queue.note_error(release, error)
-            else:
-                queue.note_success()
-                return result
+        return await await_steps(_attempts(queue, release), attempt)
     finally:
         queue.leave(release)
 
 
 async def _wait_for_admission(queue: ReleaseQueue, release: Release) -> None:
-    import asyncio
-
     admitted = asyncio.Event()
     release.wake = partial(_call_in_loop, asyncio.get_running_loop().call_soon_threadsafe, admitted.set)
     while not release.is_admitted:

@@ -4,15 +4,14 @@ A *follower* does that for one mirror in one process: ``ThreadFollower`` in a th
 A forked child gets a follower of its own, and only reads its parent's.
 """
 
-from __future__ import annotations
-
 import math
 import random
 import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol
+lazy import asyncio
 
 from msgspec.structs import replace
 
@@ -25,17 +24,13 @@ from dkv.client.mirrors.saver import Saver
 from dkv.client.mirrors.steps import Ask, ChangeClient, OpenWatch, Pause, ReadWatch, Step
 from dkv.client.open_waits import Waits
 from dkv.client.outages import Health, Subject
+from dkv.client.requests.calls import Call
+from dkv.client.session import Session
 from dkv.client.wakeups import Wakeups
+from dkv.client.watches.watch_sync import Watch
+from dkv.client.watches.watching import MirrorTerms
 from dkv.errors import ClientClosed, DkvError
-
-if TYPE_CHECKING:
-    import asyncio
-
-    from dkv.client.requests.calls import Call
-    from dkv.client.session import Session
-    from dkv.client.watches.watch_aio import AsyncWatch
-    from dkv.client.watches.watch_sync import Watch
-    from dkv.client.watches.watching import MirrorTerms
+lazy from dkv.client.watches.watch_aio import AsyncWatch
 
 FRESH_S = 4.0
 """How long a mirror that has older keys, from its cache, fallback or parent process, waits for the cluster's.
@@ -263,8 +258,6 @@ class TaskFollower(Follower["AsyncWatch"]):
     """Follows in a task of the running event loop."""
 
     def __init__(self, prefix: str, path: str | None, client: Source[AsyncWatch]) -> None:
-        import asyncio  # Imported here to keep the blocking client's import fast.
-
         super().__init__(prefix, path, client, client)
         self.changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
@@ -272,8 +265,6 @@ class TaskFollower(Follower["AsyncWatch"]):
 
     async def load(self) -> None:
         """Start the task, and wait until the first load has ended. With older keys, wait ``FRESH_S`` at most."""
-        import asyncio
-
         self._task = asyncio.create_task(self._run(), name="dkv-mirror")
         if self._skips_wait:
             self.state.stop_waiting()
@@ -284,8 +275,6 @@ class TaskFollower(Follower["AsyncWatch"]):
         self.state.stop_waiting()
 
     async def close(self) -> None:
-        import asyncio
-
         self.state.stop()
         try:
             if self._task is not None:
@@ -314,8 +303,6 @@ class TaskFollower(Follower["AsyncWatch"]):
         await self._close_watch()
 
     async def _take(self, step: Step) -> object:
-        import asyncio
-
         match step:
             case ReadWatch():
                 assert self._watch is not None, "a mirror reads its watch before it has opened one"

@@ -12,12 +12,11 @@ a single page is consistent by itself, and needs no goal. The exception is a key
 that it expires during the scan. That causes no event, so the key stays until the watch reports its expiry.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy import random
 
 from msgspec.structs import replace
 
@@ -32,10 +31,6 @@ from dkv.client.requests.steps import Done
 from dkv.client.watches.watching import ATTEMPT_S, BRIEF_ATTEMPT_S, Changes, MirrorTerms, WatchEvent, Watching
 from dkv.errors import Busy, Compacted, DkvError, Outcome, Timeout, Unreachable
 from dkv.protocol.positions import entries_until
-
-if TYPE_CHECKING:
-    import random
-
 
 Values = dict[str, str | bytes]
 

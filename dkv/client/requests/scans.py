@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 from urllib.parse import urlencode
+lazy import asyncio
 
 import msgspec
 
@@ -247,7 +248,23 @@ class OpenScans:
         return [paging for paging in ended if paging.holds_state]
 
 
-class Scan[T](Iterator[T]):
+class _Pages[T]:
+    """What both forms of a scan show of their pages."""
+
+    _paging: Paging[T]
+
+    @property
+    def token(self) -> str | None:
+        """The token from which a watch misses no change since the scan; None before the first page."""
+        return self._paging.token
+
+    @property
+    def folders(self) -> list[str]:
+        """With a delimiter, the folders of the pages that were fetched so far."""
+        return self._paging.folders
+
+
+class Scan[T](_Pages[T], Iterator[T]):
     """The iterator that ``Client.scan`` returns. Threads may share it, and then each item goes to one of them.
 
     After an interruption, such as Ctrl-C, it goes on from its last item.
@@ -263,16 +280,6 @@ class Scan[T](Iterator[T]):
 
         Keeping it here lets the scan continue with the same page after an interruption, such as Ctrl-C.
         """
-
-    @property
-    def token(self) -> str | None:
-        """The token from which a watch misses no change since the scan; None before the first page."""
-        return self._paging.token
-
-    @property
-    def folders(self) -> list[str]:
-        """With a delimiter, the folders of the pages that were fetched so far."""
-        return self._paging.folders
 
     def __next__(self) -> T:
         while True:
@@ -292,26 +299,14 @@ class Scan[T](Iterator[T]):
         self._fetched.clear()
 
 
-class AsyncScan[T](AsyncIterator[T]):
+class AsyncScan[T](_Pages[T], AsyncIterator[T]):
     """The iterator that ``AsyncClient.scan`` returns. Tasks may share it, and then each item goes to one of them."""
 
     def __init__(self, paging: Paging[T], fetch: Callable[[Paging[Any]], Awaitable[Done[Page]]]) -> None:
-        import asyncio  # Imported here to keep the blocking client's import fast.
-
         self._fetching = asyncio.Lock()
         self._paging = paging
         self._fetch = fetch
         self._items: Iterator[T] = iter(())
-
-    @property
-    def token(self) -> str | None:
-        """The token from which a watch misses no change since the scan; None before the first page."""
-        return self._paging.token
-
-    @property
-    def folders(self) -> list[str]:
-        """With a delimiter, the folders of the pages that were fetched so far."""
-        return self._paging.folders
 
     async def __anext__(self) -> T:
         while True:

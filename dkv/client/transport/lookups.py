@@ -13,6 +13,7 @@ import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final
+lazy import asyncio
 
 from dkv.client import forks, threads
 from dkv.client.interruptions import raise_if_interruption
@@ -76,8 +77,6 @@ class Lookup:
 
     async def wait_async(self, timeout_s: float | None) -> Addresses:
         """Like ``wait``, in an event loop."""
-        import asyncio  # Imported here to keep the blocking client's import fast.
-
         loop = asyncio.get_running_loop()
         done = asyncio.Event()
 

@@ -6,8 +6,6 @@ permit is held while the connection is being made, so a slow node gets fewer new
 permit, since ``admission`` limits their number.
 """
 
-from __future__ import annotations
-
 import errno
 import itertools
 import os
@@ -17,10 +15,8 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    from asyncio import AbstractEventLoop
+from typing import Final
+lazy import asyncio
 
 PERMITS: Final = 16
 PERMIT_S_MIN: Final = 0.016
@@ -112,9 +108,7 @@ class Permits:
 class AsyncPermits:
     """Limits how many tasks of one event loop open connections for waits and watches to one node at the same time."""
 
-    def __init__(self, loop: AbstractEventLoop) -> None:
-        import asyncio  # Imported here to keep the blocking client's import fast.
-
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._free = asyncio.Semaphore(PERMITS)
         self._loop = loop
 
@@ -123,8 +117,6 @@ class AsyncPermits:
 
         ``timeout_s`` is the request's timeout, of which the wait may use only a part.
         """
-        import asyncio
-
         try:
             async with asyncio.timeout(timeout_s * PERMIT_WAIT_SHARE):
                 await self._free.acquire()

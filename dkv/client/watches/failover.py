@@ -9,16 +9,12 @@ A *round* tries each other node once, without pauses. The pause after a round do
 needed, so that thousands of watches do not overload a cluster that is slow or down.
 """
 
-from __future__ import annotations
-
 import math
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy import random
 
 from dkv.client.kernel.nodes import Nodes
 from dkv.client.requests.calls import Kind
-
-if TYPE_CHECKING:
-    import random
 
 PINGS_MISSED = 3
 """A watch's stream is suspected of having failed after this many ping intervals without any data."""

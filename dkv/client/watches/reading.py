@@ -58,12 +58,10 @@ class Standby[L](Protocol):
 
     node: str
     link: L
+    reply: Reply | None
 
     @property
     def is_done(self) -> bool: ...
-
-    @property
-    def reply(self) -> Reply | None: ...
 
     def close(self) -> None: ...
 
