@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import Final, cast
 from weakref import WeakSet
 lazy import asyncio
 
@@ -160,7 +160,7 @@ def send[T](queue: ReleaseQueue, attempt: Callable[[float], T], timeout_s: float
         queue.enter(release)
         while not release.is_admitted:
             admitted.acquire(timeout=queue.left_s(release))
-        return run_steps(_attempts(queue, release), attempt)
+        return cast(T, run_steps(_attempts(queue, release), attempt))
     finally:
         queue.leave(release)
 
@@ -178,7 +178,7 @@ async def send_async[T](queue: ReleaseQueue, attempt: Callable[[float], Awaitabl
         queue.enter(release)
         if not release.is_admitted:
             await _wait_for_admission(queue, release)
-        return await await_steps(_attempts(queue, release), attempt)
+        return cast(T, await await_steps(_attempts(queue, release), attempt))
     finally:
         queue.leave(release)
 
