@@ -62,7 +62,7 @@ def top_command(options: Options, time_s: float, limit: int | None, once: bool) 
     """Show which clients, commands, keys and folders cause the load. It needs an admin's token.
 
     A terminal shows one sample of all nodes after another, until Ctrl-C. A pipe, or -o json, gets one sample. The nodes
-    sample only meanwhile.
+    sample only for --time, and leave out requests that do not use the store, such as /status.
 
     A client is its User-Agent, its token's name and its address. The last rows of its table are the clients with the
     most connections and watches. A folder ends at a key's first / or :. Bytes are those of bodies and replies, without

@@ -7,6 +7,7 @@ import inspect
 import os
 import sys
 from collections.abc import Callable
+from contextvars import ContextVar
 from dataclasses import dataclass
 from types import TracebackType
 from typing import Any, Protocol, Self
@@ -43,6 +44,9 @@ class FinishedCall:
 
 
 OnCall = Callable[[FinishedCall], object]
+
+_is_observing = ContextVar("dkv_is_observing", default=False)
+"""Whether an observer is running. Its own calls are not reported, since each report would cause another."""
 
 
 class ObservedMirror(Protocol):
@@ -84,9 +88,10 @@ class Observers:
             observer()
 
     def note_call(self, finished: FinishedCall) -> None:
-        for observer in self.of_calls:
+        for observer in () if _is_observing.get() else self.of_calls:
             try:
-                observer(finished)
+                with _is_observing.set(True):
+                    observer(finished)
             except Exception as error:
                 log_exception(
                     f"dkv: on_call has raised an exception. The result of the {finished.command} stands.", error

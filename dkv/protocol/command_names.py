@@ -7,6 +7,8 @@ from typing import Final
 
 READ: Final = "read"
 WRITE: Final = "write"
+ADMIN: Final = "admin"
+"""The kind of the commands that read the whole store. Their long times would distort those of reads."""
 
 
 class CommandName:
@@ -33,7 +35,7 @@ UNKNOWN: Final = CommandName("unknown", "unknown")
 """A ``POST /`` that was refused before its body was understood."""
 
 NO_COMMAND: Final = CommandName("", "")
-"""A request that is not about keys or locks, such as a probe."""
+"""A request that does not use the store, such as a probe."""
 
 _LOCK: Final = CommandName("lock", WRITE)
 _RENEW_LOCK: Final = CommandName("renew_lock", WRITE)
@@ -59,6 +61,8 @@ _BY_ROUTE: Final = {
     ("POST", "/v1/locks"): _RENEW_LOCK,
     ("DELETE", "/v1/locks/"): CommandName("release_lock", WRITE),
     ("POST", "/v1/unlock/"): CommandName("unlock", WRITE),
+    ("GET", "/v1/backup"): CommandName("backup", ADMIN),
+    ("GET", "/hashkv"): CommandName("hashkv", ADMIN),
 }
 """The commands by method and path. A path that ends in a slash stands for the paths that go on with a name."""
 

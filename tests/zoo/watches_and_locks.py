@@ -38,7 +38,9 @@ _IN_BLOCKING_CLIENT = (
         "A blocking lock that was lost raises no LockLost at its release: the program trusts unprotected work.",
         Lock,
         "_leave",
-        before("self._end_block(", "if lost is not None and not tenure.was_taken_away and ACTS(self.name): lost = None"),
+        before(
+            "self._end_block(", "if lost is not None and not tenure.was_taken_away and ACTS(self.name): lost = None"
+        ),
     ),
 )
 

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
-from dkv.api.admission.long_requests import LongRequests
+from dkv.api.admission.long_requests import LongRequests, hung_up
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import FORWARDED_BY, Exchange
 from dkv.api.forwarding.bundles import PeerLinks
@@ -87,9 +87,10 @@ class TopRoutes:
         began_at = self._clock.now()
         asking = self._ask_others(time_s)
         try:
-            own = await self._sample(time_s)
+            own = await self._sample(time_s, exchange)
             answers = [await task for task in asking]
         finally:
+            exchange.on_hang_up(None)
             exchange.waited_s = self._clock.now() - began_at
             for task in asking:
                 task.cancel()
@@ -119,12 +120,15 @@ class TopRoutes:
         except DkvError as error:
             return MissingNode(name, error.message.rstrip("."))
 
-    async def _sample(self, time_s: float) -> TopSample:
+    async def _sample(self, time_s: float, exchange: Exchange | None = None) -> TopSample:
+        """Take a sample, which ends early if the client of ``exchange`` leaves. One for a peer lasts its time."""
         sample = NodeSample(self._rng)
         began_at = self._clock.now()
         with self._long_requests.enter_unattended(self._room) as request:
             self._sampling.samples.append(sample)
             try:
+                if exchange is not None:
+                    exchange.on_hang_up(lambda: request.wake(hung_up()))
                 await request.sleep(began_at + time_s)
             finally:
                 self._sampling.samples.remove(sample)

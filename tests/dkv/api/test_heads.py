@@ -102,6 +102,12 @@ def test_a_parsed_head_keeps_only_the_headers_that_handlers_use_in_canonical_cas
     assert found.headers == {"Host": found.headers["Host"], "X-DKV-Timeout": "2s", "Idempotency-Key": "k 1"}
 
 
+@pytest.mark.parametrize(("agents", "kept"), [([b"a", b"b"], "a"), ([b""], None), ([b"caf\xe9"], None)])
+def test_a_repeated_or_odd_user_agent_is_no_reason_to_refuse_a_request(agents, kept):
+    lines = b"".join(b"User-Agent: %s\r\n" % agent for agent in agents)
+    assert Heads().read(b"GET /v1/kv/a HTTP/1.1\r\nHost: h\r\n%s\r\n" % lines).headers.get("User-Agent") == kept
+
+
 def test_the_cache_of_parsed_request_heads_has_a_bounded_size() -> None:
     heads = Heads()
     for number in range(3 * KEPT_HEADS_MAX):

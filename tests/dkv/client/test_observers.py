@@ -49,6 +49,14 @@ def test_each_call_is_reported_once_with_its_attempts_and_its_error(node, connec
     assert all(call.duration_s > 0 for call in calls)
 
 
+def test_a_callbacks_own_calls_are_not_reported(node):
+    node.script = [FOUND]
+    with Client(node.address, on_call=lambda call: client.set("last", call.command)) as client:
+        client.get("k")
+        client.get("k")
+    assert [seen.command["cmd"] for seen in node.seen] == ["get", "set"] * 2
+
+
 def test_a_callbacks_exception_is_logged_and_changes_no_result(node, connect, caplog):
     client = connect(node.address, on_call=lambda call: 1 / 0)
     node.script = [FOUND, refusal(403, "FORBIDDEN", retryable=False)]

@@ -10,10 +10,12 @@ import threading
 import time
 from contextlib import ExitStack, aclosing, closing, contextmanager
 from itertools import count
+from urllib.request import urlopen
 
 import pytest
 from dkv_harness.live.monitor import dashboards
 
+from dkv.api.routes.top import SAMPLES_MAX
 from dkv.client import Client, Set
 from dkv.slots import slot_of
 from tests.system.commands import answer, dkv
@@ -139,6 +141,21 @@ def test_top_needs_an_admin_and_du_and_locks_the_right_to_read(cluster):
     for command in ("du", "locks"):
         dkv(command, "shop/", *cluster.flags("web"))
         assert "may not read all keys" in dkv(command, *cluster.flags("web"), code=1).stderr
+
+
+def test_a_sample_ends_when_its_client_leaves_and_a_backup_is_a_command(start):
+    address = start("n1").ready["rest"]
+    for _ in range(SAMPLES_MAX):
+        with closing(http.client.HTTPConnection(address, timeout=PATIENCE_S)) as leaving:
+            leaving.request("GET", "/v1/top?time=60")
+            leaving.sock.settimeout(0.05)
+            with pytest.raises(TimeoutError):
+                leaving.getresponse()
+    dkv("top", "--time", "0.1", "--nodes", address)
+    with urlopen(f"http://{address}/v1/backup", timeout=PATIENCE_S) as backup:
+        backup.read()
+    with urlopen(f"http://{address}/metrics", timeout=PATIENCE_S) as metrics:
+        assert b'command="backup",kind="admin"' in metrics.read()
 
 
 def test_du_adds_up_all_groups(cluster):
