@@ -4,23 +4,15 @@ The module ``logging`` is imported late: it is rarely needed, and adds a tenth t
 while holding a client's lock, since a handler may use the client from another thread.
 """
 
-from __future__ import annotations
-
 import sys
-from typing import TYPE_CHECKING
+lazy import logging
 
 from dkv.client.requests.protocol import Reply, parse_refusal
 from dkv.client.requests.steps import Failed, Send
-
-if TYPE_CHECKING:
-    import logging
-
-    from dkv.client.kernel.nodes import Nodes
+lazy from dkv.client.kernel.nodes import Nodes
 
 
 def _logger() -> logging.Logger:
-    import logging
-
     return logging.getLogger("dkv.client")
 
 
@@ -49,8 +41,6 @@ def log_if_cluster_changed(nodes: Nodes) -> None:
 def _wants_debug() -> bool:
     if "logging" not in sys.modules:  # Then the program cannot have set a level.
         return False
-    import logging
-
     return _logger().isEnabledFor(logging.DEBUG)
 
 

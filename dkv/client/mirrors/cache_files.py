@@ -14,6 +14,7 @@ Files are opened by ``open`` and used by their methods. pyfakefs replaces those,
 
 import errno
 import fcntl
+import io
 import os
 import stat
 from collections.abc import Iterator
@@ -130,7 +131,8 @@ def _remove_part(path: str) -> None:
 
 
 def _open(path: str, mode: Literal["rb", "wb", "r+b"], flags: int) -> FileIO:
-    return open(path, mode, buffering=0, opener=lambda name, _: os.open(name, flags, 0o600))
+    # ``io.open`` is the same function, but a test's mock of ``open`` leaves it alone.
+    return io.open(path, mode, buffering=0, opener=lambda name, _: os.open(name, flags, 0o600))  # noqa: UP020
 
 
 def _open_ours(path: str) -> FileIO:

@@ -196,7 +196,7 @@ class Reading[L: Link]:
             return
         try:
             yield from self._asking(step)
-        except DkvError:
+        except DkvError, GeneratorExit:
             raise
         except BaseException:
             # A program may interrupt each attempt, as by an alarm, and would then never see one fail.

@@ -9,6 +9,7 @@ import time
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from unittest import mock
 
 import pytest
 
@@ -294,6 +295,12 @@ def test_root_keeps_what_it_could_not_use_after_giving_it_away(folder):
     subprocess.run([*only_chown, sys.executable, "-c", program], check=True, cwd=Path(__file__).parents[3])
     assert cache.load(path, "flags/") == saved(6)
     assert {each.stat().st_uid for each in folder.rglob("*")} == {ROOT}
+
+
+def test_a_mock_of_open_does_not_affect_the_cache(tmp_path):
+    with mock.patch("builtins.open", mock.mock_open(read_data="text")):
+        cache.store(str(tmp_path / "flags"), saved())
+        assert cache.load(str(tmp_path / "flags"), "flags/") == saved()
 
 
 def test_under_pyfakefs_the_cache_uses_none_of_the_programs_real_files(tmp_path):

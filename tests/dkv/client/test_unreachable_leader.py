@@ -11,7 +11,7 @@ from dkv.client.locking import locks
 from dkv.client.requests import calls
 from dkv.client.requests.routes import PATH
 from dkv.client.requests.steps import Done, Failed, Failure
-from dkv.errors import Outcome
+from dkv.errors import Locked, Outcome
 from dkv.slots import SLOTS
 from tests.dkv.client.model import NODES, A, B, Run, refusal, reply
 
@@ -169,11 +169,31 @@ def test_a_slow_leader_gets_its_call_once_and_the_check_of_its_link_replaces_ano
     assert [sent for sent in checking if sent[0] == A or not sent[1]] == [(A, False), (A, True)]
 
 
-def test_a_leader_that_answers_other_calls_is_not_unreachable_when_a_probe_fails():
-    cluster = warm_cluster()
-    nodes = cluster.run.nodes
+@pytest.mark.parametrize(
+    ("follower_s", "is_heard", "check_s", "is_unreachable"),
+    [(0.01, False, 1.0, True), (0.01, True, 1.0, False), (0.4, False, 1.0, False), (0.01, False, 1.1, False)],
+    ids=["cut link", "leader answers other calls", "slow link", "blocked client"],
+)
+def test_only_a_cut_link_makes_the_leader_unreachable(follower_s, is_heard, check_s, is_unreachable):
+    nodes = warm_cluster().run.nodes
     probes = Probes(nodes)
+    probes.want_leader(0.0, None, A)
+    probes.take()[0].report(reply({"rest": A}), follower_s)
     probes.want_link_check(A, 0.0, 2.0)
-    nodes.note_reachable(A)
-    probes.take()[0].report(Failed(Failure.SILENT, "timed out"), 3.0)
-    assert not nodes.is_unreachable(A)
+    if is_heard:
+        nodes.note_reachable(A)
+    for check in probes.take():
+        check.report(Failed(Failure.SILENT, "timed out"), 2.0 + check_s)
+    assert nodes.is_unreachable(A) == is_unreachable
+
+
+def test_a_waiter_that_the_leader_has_queued_does_not_check_its_link():
+    steps = locks.Tenure(locks.Terms.of("l", 10, None, "me")).taking()
+    first, _ = next(steps)
+    again, _ = steps.throw(Locked("Another client holds it."))
+    cluster = warm_cluster()
+    cluster.commit_s = 8.0
+    cluster.run.call(again, 30)
+    cluster.run.finish()
+    assert first.starts_lease
+    assert [send.is_probe for send in cluster.run.sent if send.node == A] == [False]
