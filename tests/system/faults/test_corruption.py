@@ -52,6 +52,7 @@ def test_a_corrupted_node_waits_for_a_majority_and_rejoins_with_a_new_identity(t
     assert mended["identity"] != former
 
 
+@pytest.mark.filterwarnings("ignore:no request of the test met its faults")
 def test_the_fixture_corrupts_only_a_minority_of_nodes_and_waits_for_their_repair(
     dkv_cluster: MakeCluster,
 ) -> None:

@@ -51,7 +51,7 @@ def test_the_capacity_comes_first_on_its_page(reader):
         app.write("@app.before_request\ndef work():\n    with lock:\n        time.sleep(0.1)\n")
     command = capacity.command.replace("3,5", "1 --rounds 1 --out out")
     told = reader.typed(f"{command} --dkv-step-time 1.5 -t 4s --dkv-require 'p99<5s'")
-    assert_shown(Step(command, capacity.shown.splitlines()[2]), told)
+    assert_shown(Step(command, capacity.shown.splitlines()[2]), told.replace("*", ""))  # A busy machine's mark.
     limit_per_s, requests = re.search(r"nodes 1: (\d+)\*? requests per second; one request caused (\S+)", told).groups()
     assert 0 < int(limit_per_s) <= 12
     assert 0.7 < float(requests) < 1.5
