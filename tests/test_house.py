@@ -42,7 +42,7 @@ def statements(node: ast.AST) -> Iterator[ast.AST]:
 
 
 BROAD_EXCEPT = {
-    "dkv/client/locking/locks.py": "thrown into the steps, which give the lock back and raise it again",
+    "dkv/client/generators.py": "thrown into the steps, which clean up and raise it again",
     "dkv/client/observers.py": "the error of the application's callback is logged, and must change no result",
     "dkv/client/threads.py": "work that runs in place of a thread reports its error as the thread would",
     "dkv/api/server.py": "a bug in a handler becomes a 500 with its traceback in the log",

@@ -100,7 +100,7 @@ def up(view: View, run_dir: RunDir, detach: bool, force: bool, setup_name: str |
       round-trip = "1ms"
       import = "seed.jsonl"
       [services.shop]
-      command = "uvicorn app:app --port $PORT"
+      command = "gunicorn app:app -b 127.0.0.1:$PORT"
       ready = "/healthz"
     """
     began = linux.process_began()  # Times are reported as the user sees them, including the interpreter's start.

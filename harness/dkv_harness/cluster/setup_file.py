@@ -118,7 +118,7 @@ def _service(name: str, table: object, folder: Path) -> Service:
         table = _of_type(table, dict, "a table, such as [services.shop]")
     _refuse_unknown(table, SERVICE_KEYS, where)
     with _about(f"{where}command"):
-        command = _text(table.get("command", ""), "uvicorn app:app --port $PORT")
+        command = _text(table.get("command", ""), "gunicorn app:app")
         if "\N{NO-BREAK SPACE}" in command:
             raise ValueError("it has a no-break space, as text from a web page may: type ordinary spaces")
         masking.hide_arguments([command, *command.split()])
@@ -201,7 +201,7 @@ def _zones(value: object) -> tuple[str, ...]:
 
 
 def _node_command(value: object) -> str:
-    command = _text(value, "dkv serve --log-level debug")
+    command = _text(value, "/opt/dkv/bin/dkv serve")
     masking.hide_arguments(words_of(command))
     return command
 

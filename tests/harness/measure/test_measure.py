@@ -51,7 +51,8 @@ class Runs:
         self.flags = []
         self.settings = Settings()
 
-    async def run(self, spec, words, folder, expected_s, on_step):
+    async def run(self, variant, words, folder, expected_s, on_step):
+        spec = variant.spec
         self.flags.append(dict(word.split("=", 1) for word in words if "=" in word))
         self.asked.append((spec.count, folder.name, self.flags[-1].get("--dkv-rate")))
         outcome = self.outcomes.pop(0)
@@ -159,7 +160,12 @@ def test_events_are_left_out_of_the_search_for_the_maximum_throughput(source):
     given = {"dkv_events": "kill leader", "dkv_require": "p99<1s,stall<2s,rate>900"}
     words = LocustWords([], Settings(**{source: given}), variants)
     of_search = words.for_search(variants[0], Path())
-    assert of_search[:3] == ["--dkv-keys=100", "--dkv-generator=users", "--dkv-unset=dkv_require,dkv_events"]
+    assert of_search[:4] == [
+        "--dkv-keys=100",
+        "--dkv-generator=users",
+        "--dkv-own-pace",
+        "--dkv-unset=dkv_require,dkv_events",
+    ]
     assert of_search[5:] == [
         "--dkv-value-size=100",
         "--dkv-find-limit",

@@ -72,7 +72,7 @@ def _why_not_ready(facts: dict[str, Any]) -> str:
 def _late(run_dir: RunDir, facts: dict[str, Any], why_not: str) -> str:
     log = "\n".join(f"  {line}" for line in _end_of_log(run_dir, facts)) or "  (it logged nothing)"
     return (
-        f"{facts['name']} was not ready within {facts['ready_timeout_s']:g} s: {why_not}. If it only needs longer, "
+        f"{facts['name']} was not ready within {facts['ready_timeout_s']:g} s: {why_not}; if it only needs longer, "
         f"raise its `ready-timeout`. Its last log lines:\n{log}"
     )
 
