@@ -166,15 +166,15 @@ def test_events_are_left_out_of_the_search_for_the_maximum_throughput(source):
         "--dkv-own-pace",
         "--dkv-unset=dkv_require,dkv_events",
     ]
-    assert of_search[5:] == [
+    assert of_search[6:] == [
         "--dkv-value-size=100",
         "--dkv-find-limit",
         "--dkv-require=p99<1s",
         "--dkv-require=rate>900",
     ]
     of_round = words.for_round(variants[0], Path(), 450, has_limit=True)
-    assert of_round[2] == "--dkv-unset=dkv_require"
-    assert of_round[6:] == ["--dkv-rate=450", "--dkv-require=p99<1s", "--dkv-require=stall<2s"]
+    assert of_round[3] == "--dkv-unset=dkv_require"
+    assert of_round[7:] == ["--dkv-rate=450", "--dkv-require=p99<1s", "--dkv-require=stall<2s"]
 
 
 @pytest.mark.parametrize(("varied", "are_users"), [("nodes=3,5", False), ("system=dkv,etcd", True)])
