@@ -131,7 +131,7 @@ def test_a_temporary_cluster_starts_only_in_an_interactive_session_or_with_the_d
 ) -> None:
     run, counts = make(), []
 
-    def temporary(count: int) -> Any:
+    def temporary(count: int, setup: object) -> Any:
         counts.append(count)
         return SimpleNamespace(target=Target(("127.0.0.1:7",), OPEN, "a temporary cluster"))
 

@@ -223,6 +223,7 @@ def loadtests(context: click.Context, /, output: str | None) -> None:
     The cluster:
       --dkv-run-dir DIR     the directory of `up` ($DKV_RUN_DIR, else .dkv)
       --dkv-nodes N         start N temporary nodes, if none run
+      --dkv-setup FILE      start temporary nodes and your services from FILE
       --dkv-system NAME     load another store, such as etcd
 
     \b

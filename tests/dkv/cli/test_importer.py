@@ -29,7 +29,7 @@ class Cluster:
         self.rng, self.refused, self.refusal, self.state, self.paths = random.Random(seed), refused, refusal, {}, []
         self.sizes = []
 
-    def _run(self, call, timeout_s=None):
+    def _run(self, call, only=None, timeout_s=None):
         time.sleep(self.rng.choice((0, 0.001, 0.003)))
         self.paths.append(call.request.path)
         commands = commands_of(call)
@@ -84,7 +84,7 @@ def test_a_resumed_import_of_duplicate_keys_gives_the_same_result_as_an_uninterr
 def test_batches_without_a_key_in_common_are_in_flight_together():
     cluster, together = Cluster(0), threading.Barrier(importer.IN_FLIGHT_MAX, timeout=60)
     apply = cluster._run
-    cluster._run = lambda call, timeout_s: (commands_of(call)[0]["key"] == "a" or together.wait(), apply(call))[1]
+    cluster._run = lambda call, *_: (commands_of(call)[0]["key"] == "a" or together.wait(), apply(call))[1]
     assert run(cluster, "abcdefghij").stored == 10
 
 
@@ -126,7 +126,7 @@ def test_the_delay_before_resending_a_batch_adapts_to_the_duration_of_the_previo
     durations_s = iter([0.1, 4.0, 0.1])
     hedges_s = []
 
-    def serve(call, node=None, timeout_s=None):
+    def serve(call, only, node=None, timeout_s=None):
         if call.mutation:
             hedges_s.append(call.hedge_s)
             clock.now += next(durations_s)

@@ -135,6 +135,7 @@ CANNOT_DIFFER = {
     "--dkv-require": "each term is judged, and one that cannot be judged fails the test",
     "--dkv-find-limit": "a search that finds no rate fails the test, and one that was cut short warns by itself",
     "--dkv-system": "a test whose system cannot be reached does not start",
+    "--dkv-setup": "a test whose cluster or services cannot start does not start",
     "--dkv-generator": "Locust's users can send any test's requests",
     "--dkv-out": "a run that cannot be saved fails the test",
 }

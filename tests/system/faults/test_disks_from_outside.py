@@ -169,6 +169,7 @@ def test_unflushed_data_survives_a_power_loss_only_if_older_than_the_writeback_d
         assert [file.read_text() for file in tmp_path.rglob("data/file")] == ["one\n"] * stays
 
 
+@pytest.mark.filterwarnings("ignore:the test was over before any of its faults began")
 def test_enabling_all_faults_does_not_mount_a_fuse_file_system_unless_requested(
     dkv_cluster: MakeCluster, tmp_path: Path
 ) -> None:

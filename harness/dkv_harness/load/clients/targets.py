@@ -247,9 +247,10 @@ def local_run_dir(description: Mapping[str, Any], run_dir: str | None) -> RunDir
 
     Return None if the testbed does not run that cluster on this machine.
     """
-    if description["kind"] not in ("testbed", "temporary"):
+    if description["kind"] == "temporary" and description.get("run_dir"):
+        run_dir = description["run_dir"]
+    elif description["kind"] != "testbed":
         return None
-    run_dir = description.get("run_dir") or run_dir
     with suppress(NoCluster):
         directory = _find_run_dir(run_dir)
         unknown = set(description["addresses"]) - set(_testbed_addresses(run_dir))
