@@ -124,14 +124,14 @@ def test_the_master_accepts_a_report_that_a_worker_sends_before_measuring_starts
 
 @pytest.mark.parametrize(
     ("is_terminal", "ci", "nodes", "started"),
-    [(True, "", None, [3]), (False, "true", 5, [5]), (False, "", None, []), (True, "true", None, [])],
+    [(True, "", None, [None]), (False, "true", 5, [5]), (False, "", None, []), (True, "true", None, [])],
 )
 def test_a_temporary_cluster_starts_only_in_an_interactive_session_or_with_the_dkv_nodes_flag(
     make: Make, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, is_terminal: bool, ci: str, nodes: int, started: list
 ) -> None:
     run, counts = make(), []
 
-    def temporary(count: int, setup: object) -> Any:
+    def temporary(count: int | None, setup: object) -> Any:
         counts.append(count)
         return SimpleNamespace(target=Target(("127.0.0.1:7",), OPEN, "a temporary cluster"))
 
