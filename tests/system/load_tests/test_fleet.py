@@ -82,7 +82,8 @@ def workers():
 def test_a_fleet_loses_no_registration_or_lock_during_a_failover_of_a_sharded_cluster(testbed, tmp_path):
     testbed.verb("up", "3", "-d", "--production", "--groups", "2")
     required = "--dkv-require=registration.failures=0,lock.failures=0,flag.stall<60s,cpu<200%,memory<2GiB"
-    code, told, result = locust(tmp_path, *workers(), *events(testbed, "kill leader; start all", 1), required)
+    words = (*workers(), *events(testbed, "kill leader; start all", 1), required)
+    code, told, result = locust(tmp_path, *words, settings="ttl_s = 3600")
     assert code == 0, told
     assert "a fleet of 6 instances, 20 changes per second" in told
     names = result["names"]
