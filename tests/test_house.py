@@ -49,7 +49,7 @@ BROAD_EXCEPT = {
     "dkv/api/lane/hot.py": "the same, for a request without a task",
     "dkv/api/lane/bundled.py": "the same, for a write in a bundle",
     "dkv/raft/host.py": "ends the process",
-    "dkv/raft/pysyncobj_engine.py": "becomes a FatalError",
+    "dkv/raft/library.py": "becomes a FatalError",
     "harness/dkv_harness/cli/check.py": "becomes the verdict unknown: Python would exit with 1, another verdict",
     "harness/dkv_harness/exits.py": "becomes trouble with the testbed, for the same reason",
     "harness/dkv_harness/load/patches/raised.py": "fails the load test as dkv's defect, and not as the locustfile's",

@@ -4,12 +4,14 @@ This file can be compiled with mypyc. Subclasses of pysyncobj's classes cannot, 
 """
 
 from collections.abc import Callable, Collection, Sequence
+from queue import SimpleQueue
 from typing import Any, Final
 
 from mypy_extensions import mypyc_attr
 
 from dkv.errors import FatalError
-from dkv.raft.contracts import CheckpointHeader, NodeId
+from dkv.raft.contracts import CheckpointHeader, Entry, NodeId
+from dkv.raft.link_rate import LIMIT_BYTES_MIN
 from dkv.raft.log import Log
 from dkv.raft.messages import AppendEntries, AppendReply, RequestVote, SnapshotNotice, TimeoutNow, Vote
 from dkv.raft.options import Options
@@ -17,8 +19,8 @@ from dkv.raft.pysyncobj_engine import FAIL_REASON, FRAGMENT_BYTES, LEADER, Peer,
 from dkv.runtime.clock import NEVER, Clock
 
 IDLE_TICK_S: Final = 0.02
-"""A leader with no new input skips a tick if the last one was less than this long ago. All that such a tick could do is
-notice that the leader has lost its quorum.
+"""A leader that can commit nothing skips a tick if the last one was less than this long ago. All that such a tick could
+do is notice that the leader has lost its quorum.
 """
 
 LibraryMessage = AppendEntries | AppendReply | RequestVote | Vote | TimeoutNow | SnapshotNotice
@@ -120,10 +122,13 @@ class Library:
         self._ticked_at = clock.now()
         self._has_new_input = True
         """Whether pysyncobj has received input that it will only process in its next tick."""
+        self.proposals: SimpleQueue[tuple[bytes, Callable[[Any, int], None]]] = SimpleQueue()
+        """The commands that pysyncobj has yet to append, with their callbacks. The store limits their number."""
+        self._log = log
+        self._append_bytes = min(options.append_bytes, LIMIT_BYTES_MIN)
         self._engine: Any = assemble(self, me, log, options, clock)
         self._seam = self._engine.seam
-        self._log = log
-        self._engine.doTick(0)  # no message may be delivered before the first tick: it aligns the library with the log
+        self._engine._onTick()  # no message may be delivered before the first tick: it aligns the library with the log
         assert self.applied_index > log.first_index, "the library did not take the log as it is"
 
     # ---- state
@@ -178,42 +183,37 @@ class Library:
         return 2 * holders > len(others) + 1
 
     def match_indexes(self) -> dict[NodeId, int]:
-        """Return each peer's match index on a leader. This uses pysyncobj's ``getStatus``, which is too slow for hot
-        paths.
-        """
-        prefix = "match_idx_server_"
-        return {k[len(prefix) :]: v for k, v in self._engine.getStatus().items() if k.startswith(prefix)}
+        """Return each peer's match index on a leader."""
+        matches: dict[Any, int] = self._engine._SyncObj__raftMatchIndex
+        return {peer.id: index for peer, index in matches.items()}
 
     # ---- events
 
     def tick(self, *, applies: bool = True) -> None:
-        """Run one pysyncobj tick: start a requested election, commit, apply, append proposals and send heartbeats.
+        """Let pysyncobj start a requested election, commit, apply and send heartbeats, and then append proposals.
 
         If ``applies`` is false, a follower's tick is skipped when it would only apply entries.
         """
         now = self._clock.now()
-        if self.is_leader:  # A lone voter commits without any message.
-            is_alone = len(self._log.voters) == 1
-            has_work = not 0 <= now - self._ticked_at < IDLE_TICK_S or (
-                is_alone and self.applied_index < self._log.last_index
-            )
+        if self.is_leader:
+            has_work = self.may_commit() or not 0 <= now - self._ticked_at < IDLE_TICK_S
         else:
             has_work = applies and self.applied_index < self.commit_index
         if self._has_new_input or has_work:
             self._has_new_input = False
             self._ticked_at = now
-            self._engine.doTick(0)
+            self._engine._onTick()
+        if not self.proposals.empty():
+            self._engine.append_proposals()
 
     def commit(self) -> None:
         """On the leader, make pysyncobj commit and apply the entries that a majority has.
 
-        This runs a pysyncobj tick, but keeps it from appending proposals or sending a heartbeat.
+        This runs a pysyncobj tick, but keeps it from sending a heartbeat. No proposal is appended.
         """
-        if self._engine._SyncObj__commandsQueue._FastQueue__queue:
-            return  # The last tick ran out of time for these proposals, and this one would append them.
         heartbeat_due = self.heartbeat_due
         self._engine._SyncObj__newAppendEntriesTime = NEVER
-        self._engine.doTick(0)
+        self._engine._onTick()
         self._engine._SyncObj__newAppendEntriesTime = heartbeat_due
 
     def apply_committed(self) -> None:
@@ -264,8 +264,7 @@ class Library:
     def propose(self, command: bytes, done: Callable[[Any, int], None]) -> None:
         """Append ``command`` in the next tick. ``done(result, FAIL_REASON)`` follows once it is applied or fails."""
         assert len(command) < FRAGMENT_BYTES, f"a command of {len(command)} bytes would be fragmented"
-        self._has_new_input = True
-        self._engine._applyCommand(command, done, None)
+        self.proposals.put((command, done))
 
     def connected(self, node: NodeId, *, learner: bool = False) -> None:
         peer = Peer(node)
@@ -322,11 +321,45 @@ class Library:
         self._tell(Peer(sender), to_library(message))
 
     def _tell(self, sender: object, message: dict[str, Any]) -> None:
-        self._has_new_input = self._has_new_input or self.is_leader or message["type"] != "append_entries"
-        self._seam._onMessageReceived(sender, message)
+        # ``tick`` sees for itself whether a reply to a leader, or an append to a follower, has left it work.
+        usual_kind = "next_node_idx" if self.is_leader else "append_entries"
+        self._has_new_input = self._has_new_input or message["type"] != usual_kind
+        self._engine._SyncObj__onMessageReceived(sender, message)
 
-    def outgoing(self, node: NodeId, message: dict[str, Any]) -> None:
+    # ---- called by pysyncobj
+
+    def outgoing(self, peer: Any, message: dict[str, Any]) -> None:
         """Translate a message that pysyncobj wants to send, and send it."""
         ours = from_library(message, self.term)
         if ours is not None:
-            self._send(node, ours)
+            self._send(peer.id, ours)
+
+    def last_index(self) -> int:
+        return self._log.last_index
+
+    def entries(self, index: int | None, count: int | None = None, bytes_max: int | None = None) -> list[Entry]:
+        """Return ``count`` entries from ``index`` on, by default all. The result is empty if the log begins later.
+
+        Only an append has ``bytes_max``. Flow control needs small appends, but pysyncobj's setting for their size also
+        makes it fragment entries. So dkv's own size is used. ``Outbox`` merges appends again on a fast link.
+        """
+        log = self._log
+        if index is None or index < log.first_index:
+            return []
+        if bytes_max is not None:
+            return log.entries_from(index, self._append_bytes)
+        begin = index - log.first_index
+        return log.entries[begin:] if count is None else log.entries[begin : begin + count]
+
+    def apply_next(self, command: bytes) -> Any:
+        """Apply the entry after ``applied_index``, which pysyncobj then advances.
+
+        Configuration entries took effect when they were appended. pysyncobj would execute them again here, which would
+        bring removed voters back.
+        """
+        index = self.applied_index + 1
+        try:
+            return self.apply(index, command)
+        except Exception as error:
+            # Stop the node. Otherwise the library would run the command again at every tick, on every node, for ever.
+            raise FatalError(f"applying entry {index} failed: {error!r}") from error

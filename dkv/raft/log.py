@@ -18,6 +18,7 @@ from typing import Final
 from dkv.raft.configuration import is_change, voters_at
 from dkv.raft.contracts import Entry, GroupLog, LoggedState, NodeId
 from dkv.raft.messages import REGULAR
+from dkv.runtime.tuples import new_tuple
 
 ENTRY_OVERHEAD_BYTES: Final = 160
 """The memory of an entry besides its command's bytes: a tuple, a bytes object, an index and a place in the list."""
@@ -120,6 +121,13 @@ class Log:
     def voters_at(self, index: int) -> tuple[NodeId, ...]:
         """The voters as of ``index``, which must not lie before the log."""
         return voters_at(self._base_voters, self.entries, index)
+
+    def add(self, command: bytes, index: int, term: int) -> None:
+        """Append an entry for pysyncobj. After a snapshot it adds the base again, which ``reset`` has put there."""
+        if index > self.last_index:
+            self.append(new_tuple(Entry, (command, index, term)))
+        else:
+            assert self.entry(index) == (command, index, term), f"pysyncobj's base entry {index} differs from the log's"
 
     def append(self, entry: Entry) -> None:
         """Append an entry, whose index must follow the last one's."""

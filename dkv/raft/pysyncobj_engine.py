@@ -28,7 +28,6 @@ from pysyncobj.version import VERSION
 
 from dkv.errors import FatalError
 from dkv.raft.contracts import CheckpointHeader, Entry, NodeId
-from dkv.raft.link_rate import LIMIT_BYTES_MIN
 from dkv.raft.log import Log
 from dkv.raft.options import PROPOSAL_BYTES_MAX, Options
 from dkv.runtime.clock import Clock
@@ -48,6 +47,9 @@ FRAGMENT_BYTES = PROPOSAL_BYTES_MAX + 1024
 pysyncobj reassembles fragments incorrectly. So this value is set above the largest possible entry, and no entry is ever
 split.
 """
+
+_DO_NOTHING: Any = staticmethod(bool)
+"""A method without effect, for at most one argument. It is a built-in, so that a call needs no interpreter frame."""
 
 LEADER = 2
 _PINNED_VERSION = "0.3.17"
@@ -84,31 +86,22 @@ Peer = lru_cache(maxsize=256)(_Peer)
 class _NoSockets(Poller):
     """A poller that does nothing. pysyncobj's own would make a system call in each tick, although it has no sockets."""
 
-    def poll(self, timeout: float) -> None:
-        pass
+    poll = _DO_NOTHING
 
 
 class _LogJournal(Journal):
     """Presents dkv's ``Log`` as a pysyncobj ``Journal``, which addresses entries by their offset."""
 
-    # __getitem__ and __len__ are bound to the list's own methods, since the library calls them some thirty times per
-    # entry.
-    __slots__ = ("__getitem__", "__len__", "log", "snapshot")
+    # The methods that run for each entry are bound to those of the list and the log, which need no interpreter frame.
+    __slots__ = ("__getitem__", "__len__", "add", "log", "setRaftCommitIndex", "snapshot")
 
     def __init__(self, log: Log) -> None:
         self.log = log
         self.__getitem__ = log.entries.__getitem__
         self.__len__ = log.entries.__len__
+        self.add = log.add
+        self.setRaftCommitIndex = log.set_commit_index
         self.snapshot: CheckpointHeader | None = None
-
-    def add(self, command: bytes, index: int, term: int) -> None:
-        if index <= self.log.last_index:
-            # After clear() the library adds the two base entries again, which reset() has already put there.
-            assert self.log.entry(index) == (command, index, term), (
-                f"pysyncobj's base entry {index} differs from the log's"
-            )
-            return
-        self.log.append(Entry(command, index, term))
 
     def clear(self) -> None:
         assert self.snapshot is not None, "pysyncobj clears the log, but no snapshot is being installed"
@@ -123,9 +116,6 @@ class _LogJournal(Journal):
 
     def _destroy(self) -> None:
         pass
-
-    def setRaftCommitIndex(self, index: int) -> None:
-        self.log.set_commit_index(index)
 
     def getRaftCommitIndex(self) -> int:
         return self.log.commit_index
@@ -168,8 +158,7 @@ class _NoDumps(os.PathLike[str]):
     def getTransmissionData(self, node: Node) -> tuple[str, bool, bool]:
         return "pull a snapshot", True, True
 
-    def cancelTransmisstion(self, node: Node) -> None:
-        pass
+    cancelTransmisstion = _DO_NOTHING
 
     def setTransmissionData(self, data: Any) -> bool:
         return self.installing
@@ -188,13 +177,12 @@ class _Transport(Transport):
     in order.
     """
 
+    ready = True
+
     def __init__(self, library: Library) -> None:
         super().__init__(None, None, None)
         self._library = library
-
-    def send(self, node: Node, message: dict[str, Any]) -> bool:
-        self._library.outgoing(node.id, message)
-        return True
+        self.send = library.outgoing
 
     def addNode(self, node: Node) -> None:
         self._library.peer_joined(node.id)
@@ -207,40 +195,35 @@ class _Transport(Transport):
 
 
 class _Engine(SyncObj):
-    """pysyncobj's ``SyncObj``, changed to apply entries through dkv's adapter, send small appends, and never
-    compact.
+    """pysyncobj's ``SyncObj``, changed to apply entries through dkv's adapter, send small appends, and never compact.
+
+    Its helpers that run for each entry are methods of the adapter, because that is compiled.
     """
 
-    def __init__(self, library: Library, append_bytes: int, *args: Any, **kwargs: Any) -> None:
-        self._library = library
-        self._append_bytes = min(append_bytes, LIMIT_BYTES_MIN)
+    # Python reads slots faster than a dict of this many attributes, and can then also cache the lookup of methods.
+    __slots__ = (
+        *(f"_SyncObj{name}" for name in SyncObj.__static_attributes__ if name.startswith("__")),
+        "_SyncObj__doApplyCommand",
+        "_SyncObj__getCurrentLogIndex",
+        "_SyncObj__getEntries",
+    )
+
+    _SyncObj__tryLogCompaction = _DO_NOTHING  # dkv trims the log itself.
+
+    _checkCommandsToApply = _DO_NOTHING
+    append_proposals = SyncObj._checkCommandsToApply
+    """The last step of a tick, which the adapter runs on its own. It stops early once a heartbeat period has passed."""
+
+    def __init__(self, library: Library, *args: Any, **kwargs: Any) -> None:
+        self._SyncObj__doApplyCommand = library.apply_next
+        self._SyncObj__getCurrentLogIndex = library.last_index
+        self._SyncObj__getEntries = library.entries
         super().__init__(*args, **kwargs)
+        self._SyncObj__commandsQueue = library.proposals
 
-    def _SyncObj__tryLogCompaction(self) -> None:
-        pass  # dkv trims the log itself, so the library's compaction is never due.
-
-    def _SyncObj__getEntries(self, index: int, count: int | None = None, bytes_max: int | None = None) -> Any:
-        # Only an append has a size limit. Flow control needs small appends, but the library's setting for their size
-        # also makes it fragment entries. ``Outbox`` merges them again on a fast link.
-        if bytes_max is None:
-            return super()._SyncObj__getEntries(index, count)
-        return self.journal.log.entries_from(index, self._append_bytes)
-
-    def _checkCommandsToApply(self) -> None:
-        # Test the queue first, because the library detects an empty queue by an exception, which would cost time in
-        # every tick. The library's loop over the queue stops early once a heartbeat period has passed.
-        if self._SyncObj__commandsQueue._FastQueue__queue:
-            super()._checkCommandsToApply()
-
-    def _SyncObj__doApplyCommand(self, command: bytes) -> Any:
-        # Called once per entry, in order, while raftLastApplied is still the one before. Configuration entries took
-        # effect when they were appended; executing them again here would bring removed voters back.
-        index = self.raftLastApplied + 1
-        try:
-            return self._library.apply(index, command)
-        except Exception as error:
-            # Stop the node. Otherwise the library would run the command again at every tick, on every node, for ever.
-            raise FatalError(f"applying entry {index} failed: {error!r}") from error
+    def __dir__(self) -> list[str]:
+        """Hide all attributes from pysyncobj's search for replicated methods, which would read unset slots."""
+        return []
 
 
 def _install_hooks(clock: Clock) -> None:
@@ -270,7 +253,7 @@ def assemble(library: Library, me: NodeId, log: Log, options: Options, clock: Cl
     dumps = _NoDumps(journal, me)
     conf = _configuration(options, journal, dumps, library.state_changed)
     others = [Peer(node) for node in log.voters if node != me]
-    made = _Engine(library, options.append_bytes, Peer(me), others, conf, nodeClass=Peer, transport=seam)
+    made = _Engine(library, Peer(me), others, conf, nodeClass=Peer, transport=seam)
     assert made._SyncObj__raftLog is journal, "the journal was not injected"
     made._poller = _NoSockets()
     made.journal = journal
@@ -296,7 +279,6 @@ def _configuration(
         raftMaxTimeout=2 * NEVER_S,
         connectionTimeout=2 * NEVER_S,
         commandsWaitLeader=False,
-        commandsQueueSize=0,  # unbounded: the store bounds what is pending
         logCompactionMinEntries=2**62,
         logCompactionMinTime=NEVER_S,
         dynamicMembershipChange=True,

@@ -3,7 +3,8 @@
 import time
 from typing import Final, Protocol
 
-NEVER: Final = float("inf")
+NEVER: Final = 1e999
+"""Infinity, as a literal, which compiled code need not look up."""
 
 
 class Clock(Protocol):

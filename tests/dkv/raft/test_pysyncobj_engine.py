@@ -274,3 +274,25 @@ def test_rapid_idle_ticks_are_skipped_without_delaying_heartbeats_or_proposals()
     member.propose(b"\0at once")
     member.tick()
     assert member.log.entries[-1].command == b"\0at once"
+
+
+def test_a_write_takes_one_tick_of_pysyncobj_and_a_late_reply_none():
+    member, ticks = established(), []
+    member.library._engine.addOnTickCallback(lambda: ticks.append(member.log.commit_index))
+    ends = member.propose(b"\0write")
+    member.tick()
+    assert (member.log.entries[-1].command, ticks) == (b"\0write", [])
+    for follower in (B, C):
+        member.acknowledge(follower)
+        member.tick()
+    assert (len(ends), ticks) == (1, [member.log.last_index])
+
+
+def test_a_commit_beside_a_flush_appends_no_waiting_proposal():
+    member = established()
+    member.propose(b"\0first")
+    member.tick()
+    member.acknowledge(B)
+    member.propose(b"\0second")
+    member.library.commit()
+    assert (member.log.entries[-1].command, member.library.applied_index) == (b"\0first", member.log.last_index)
