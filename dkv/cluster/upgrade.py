@@ -24,10 +24,10 @@ from dkv.raft.contracts import DiskFull, NodeId
 OLDEST_PEER = "0.19"
 """The oldest version whose nodes may be in one cluster with this version."""
 
-RETRY_TURNS = 1000
+RETRY_TURNS = 12
 """The delay before retrying an upgrade of the log's file format that failed on a full disk.
 
-It is counted in calls of ``FileFormat.follow``.
+It is counted in calls of ``FileFormat.follow``, and is about a second.
 """
 
 

@@ -2,7 +2,7 @@
 
 Python takes memory from the system in arenas of 1 MiB, and returns an arena once it holds no live object. Rows are
 spread over all arenas. So when many rows are removed, hardly any arena becomes empty until the last few hundred rows
-are freed. Freeing those rows at once returns nearly all arenas together, which took 22 ms for 130 MB.
+are freed. Freeing those rows at once returns nearly all arenas together, which takes about 22 ms for 130 MB.
 
 ``DeferredFree`` therefore keeps references to the most recently removed rows, and drops a few of them in each iteration
 of the node's Raft loop.

@@ -4,14 +4,15 @@ The quota tracks the size of the node's state, and the memory limits that all me
 """
 
 import logging
-from collections.abc import Callable
+from collections.abc import Collection
 from typing import Final
 
 from dkv.cluster.discovery import Gossip, sightings
 from dkv.directory import Directory
 from dkv.runtime.clock import Clock
 from dkv.runtime.memory import format_size
-from dkv.store.quota import Limit, Quota
+from dkv.sharding.local_group import LocalGroup
+from dkv.store.quota import Limit, Quota, estimate_bytes
 
 log = logging.getLogger(__name__)
 
@@ -31,14 +32,14 @@ class MemoryWatch:
     def __init__(
         self,
         quota: Quota,
-        used_bytes: Callable[[], int],
+        groups: Collection[LocalGroup],
         directory: Directory,
         gossip: Gossip,
         clock: Clock,
         own_bytes: int,
     ) -> None:
         self._quota = quota
-        self._used_bytes = used_bytes
+        self._groups = groups
         self._clock = clock
         self._directory = directory
         self._gossip = gossip
@@ -52,7 +53,7 @@ class MemoryWatch:
             self._due = now + LIMITS_PERIOD_S
         quota = self._quota
         was_full = self._quota.is_full
-        quota.follow(self._used_bytes(), self._limit)
+        quota.follow(sum([estimate_bytes(local.replica.machine) for local in self._groups]), self._limit)
         if quota.is_full != was_full:
             news = "is full, so sets are refused" if quota.is_full else "has room again"
             sizes = map(format_size, (quota.used_bytes, quota.limit.size_bytes))

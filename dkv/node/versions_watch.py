@@ -41,9 +41,12 @@ class VersionsWatch:
         versions = quota.versions
         was_full = versions.is_full
         was_purging = versions.purged_bytes > 0
-        used_bytes = sum([estimate_versions_bytes(local.replica.machine) for local in self._groups])
-        state_bytes = sum([estimate_bytes(local.replica.machine) for local in self._groups])
-        purged_bytes = sum([estimate_purged_bytes(local.replica.machine) for local in self._groups])
+        used_bytes = state_bytes = purged_bytes = 0
+        for local in self._groups:
+            machine = local.replica.machine
+            used_bytes += estimate_versions_bytes(machine)
+            state_bytes += estimate_bytes(machine)
+            purged_bytes += estimate_purged_bytes(machine)
         versions.follow(used_bytes - purged_bytes, quota.limit.size_bytes - state_bytes + used_bytes, purged_bytes)
         has_changed = versions.is_full != was_full
         has_purged = was_purging and not purged_bytes

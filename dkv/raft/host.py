@@ -308,9 +308,11 @@ class Host:
         self.now_and_then: list[Callable[[], None]] = []
         """Cheap callbacks that run periodically at the end of an iteration of the Raft loop.
 
-        They follow the same rules as ``after_turn``, except that applying entries does not cause an extra run.
+        They follow the same rules as ``after_turn``, except that applying entries does not cause an extra run. They run
+        after those, which may ask for an extra run (``run_all_observers``).
         """
         self._after_turn_due = -NEVER
+        self._has_news = False
 
     # ---- groups, frames and link events
 
@@ -763,9 +765,14 @@ class Host:
         if is_due or has_applied:
             for follow in self.after_turn:
                 follow()
-        if is_due:
+        if is_due or self._has_news:
+            self._has_news = False
             for follow in self.now_and_then:
                 follow()
+
+    def run_all_observers(self) -> None:
+        """Have the callbacks ``now_and_then`` run at the end of this turn. Call it from one of ``after_turn``."""
+        self._has_news = True
 
     def _send_all(self, groups: list[_HostedGroup], *, early: bool) -> None:
         # One write per peer: a system call costs more than all the rest of a small message.

@@ -26,7 +26,7 @@ from dkv.kv.versions.notes import Retentions
 from dkv.protocol import invitations, marks
 from dkv.protocol.du import SizesPage
 from dkv.protocol.levels import Level
-from dkv.raft.contracts import GroupId, Ticket
+from dkv.raft.contracts import GroupId, NodeId, Ticket
 from dkv.raft.host import Host, Phase
 from dkv.raft.read_index import NO_LEADER_RETRY_S
 from dkv.raft.status import OverdueWrite
@@ -154,6 +154,10 @@ class GroupStore:
         self._leaderless: list[Waiter] = []
         self._seen = View(directory.me.name, None, 0, 0)
         self._seen_turn = -1
+        self._system: Mapping[str, Row] | None = None
+        self._level = 0
+        self._leader: NodeId | None = None
+        """The leader that ``follow`` last saw. ``_system`` and ``_level`` are the rows and the feature level."""
         self.quota = Quota()
         self.kept = KeptPrefixes(replica)
         self._invites_reads = False
@@ -258,11 +262,19 @@ class GroupStore:
     def follow(self) -> None:
         """Update the kept prefixes, the scans and the requests that wait for locks after each turn.
 
-        Only the store of the home group (group 1) needs this.
+        Only the store of the home group (group 1) needs this. If the system rows, the feature level or the leader have
+        changed, the host's observers of these run too. They need not run for other entries.
         """
         self.kept.follow()
         self.scans.follow()
         self._locks.follow()
+        machine = self._replica.machine
+        leader = self._replica.leader
+        if machine.system is not self._system or machine.feature_level != self._level or leader != self._leader:
+            self._system = machine.system
+            self._level = machine.feature_level
+            self._leader = leader
+            self._host.run_all_observers()
 
     def time_ms(self) -> int:
         """The current time on the clock by which keys expire, extrapolated from the last entry."""

@@ -54,7 +54,8 @@ def serve_other_nodes(sharding: Sharding) -> None:
     """Register the handlers of ``Pull`` and ``Survey``, which nodes with watchers send to this node's replicas."""
     routing = sharding.routing
     snapshot_reads = sharding.snapshot_reads
-    sharding.host.after_turn.append(HistoryServer(routing).follow)
+    history_server = HistoryServer(routing)
+    sharding.when_sharded(lambda: sharding.host.after_turn.append(history_server.follow))
 
     async def survey(request: Survey, deadline: float) -> Outline:
         local = await snapshot_reads.readable(request.group, NO_DELETION, Freshness(), deadline)

@@ -117,7 +117,7 @@ class Cluster:
             clock=inside.clock,
             wall_ms=lambda: 0,
         )
-        inside.host.after_turn += [self.membership.follow, self.pilot.follow]
+        inside.host.now_and_then += [self.membership.follow, self.pilot.follow]
         followers = Followers(
             directory=inside.directory,
             membership=self.membership,
