@@ -1,5 +1,6 @@
-"""The JSON bodies of commands and their replies. msgspec validates them, and ``/openapi.json`` shows their
-docstrings.
+"""The JSON bodies of requests for keys and of their replies, which compiled modules cannot define.
+
+msgspec validates them, and ``/openapi.json`` shows their docstrings.
 """
 
 from typing import Annotated, Literal
@@ -114,3 +115,94 @@ class TxnReplies(msgspec.Struct):
     """The part of a transaction's reply that a forwarding node decodes."""
 
     replies: list[DetailedReply]
+
+
+class Event(msgspec.Struct, gc=False, omit_defaults=True):
+    """One change that a watch reports.
+
+    ``kind`` is set, delete, expire or delete_prefix. For delete_prefix, ``key`` is the prefix. ``revision`` is the
+    revision of the change. Only a set has ``val``. ``encoding`` and ``type`` are present if the value is bytes.
+    ``more`` says that the next event belongs to the same atomic write.
+    """
+
+    kind: str
+    key: str
+    revision: int
+    val: str | msgspec.UnsetType = msgspec.UNSET
+    encoding: str | msgspec.UnsetType = msgspec.UNSET
+    type: str | msgspec.UnsetType = msgspec.UNSET
+    more: bool = False
+
+
+class End(msgspec.Struct, gc=False):
+    """Why the stream ends, in the same fields as any other error."""
+
+    error: str
+    code: str
+    retryable: bool = True
+    next: str | msgspec.UnsetType = msgspec.UNSET
+    """The address of the node at which the watch had best resume, if there is a reason to prefer one."""
+
+
+class CompareBody(msgspec.Struct, forbid_unknown_fields=True, gc=False):
+    """One comparison. Exactly one of ``val``, ``revision``, ``created`` and ``exists`` must be given. The key's current
+    value is the left operand of ``op``, and the given value is the right operand. ``encoding`` applies to ``val``.
+    """
+
+    key: str
+    val: str | None = None
+    revision: int | None = None
+    created: int | None = None
+    exists: bool | None = None
+    op: str = "="
+    encoding: str | None = None
+
+
+class TxnBody(msgspec.Struct, forbid_unknown_fields=True, gc=False):
+    """The body of ``POST /v1/txn``. ``id`` is the idempotency id."""
+
+    then: list[CommandBody] = []
+    compare: list[CompareBody] = []
+    otherwise: list[CommandBody] | None = msgspec.field(name="else", default=None)
+    id: str | None = None
+
+
+class TxnReply(msgspec.Struct, gc=False):
+    """The reply to a transaction. ``succeeded`` says that all comparisons held, so the ``then`` commands ran."""
+
+    succeeded: bool
+    replies: list[CommandReply | DetailedReply]
+
+
+class Item(msgspec.Struct, gc=False):
+    """One key of a page. ``val`` is left out if only keys were asked for. ``ttl`` is the seconds left, if the key
+    expires. ``encoding`` and ``type`` mark a value that is bytes.
+    """
+
+    key: str
+    val: str | msgspec.UnsetType = msgspec.UNSET
+    revision: int = 0
+    ttl: float | msgspec.UnsetType = msgspec.UNSET
+    encoding: str | msgspec.UnsetType = msgspec.UNSET
+    type: str | msgspec.UnsetType = msgspec.UNSET
+
+
+class PageBody(msgspec.Struct, gc=False):
+    """One page of a scan.
+
+    To get the next page, send the value of ``next`` as the query parameter ``token``. On the last page ``next`` is
+    null. The reply's field ``token`` has a different purpose: it is a position from which a watch can begin.
+
+    If the scan has a delimiter, keys that contain the delimiter after the prefix are grouped into ``folders``.
+    """
+
+    items: list[Item]
+    next: str | None
+    token: str
+    folders: list[str] | msgspec.UnsetType = msgspec.UNSET
+
+
+class CountBody(msgspec.Struct, gc=False):
+    """The number of keys."""
+
+    count: int

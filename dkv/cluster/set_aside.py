@@ -174,10 +174,14 @@ def was_member(data_dir: Path) -> bool:
 
 def list_all(data_dir: Path) -> Sequence[tuple[Path, SetAside]]:
     """Return the folders of data that were set aside, with their records. Unreadable records are skipped."""
+    try:
+        names = os.listdir(data_dir)
+    except OSError:
+        return []
     found = []
-    for path in sorted(data_dir.glob(f"{FOLDER}*/{RECORD}")):
+    for folder in sorted([data_dir / name for name in names if name.startswith(FOLDER)]):
         try:
-            found.append((path.parent, msgspec.json.decode(path.read_bytes(), type=SetAside)))
+            found.append((folder, msgspec.json.decode((folder / RECORD).read_bytes(), type=SetAside)))
         except OSError, msgspec.DecodeError, UnicodeDecodeError:
             continue
     return found

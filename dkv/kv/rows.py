@@ -238,13 +238,15 @@ class Rows:
         """Return the encoded rows of ``keys``, or None if any key is missing or has expired. Only for users' keys."""
         tables = self._tables
         has_overlay = bool(self._overlay)
+        next_ms = self.expiries.next_ms()
+        may_be_expired = next_ms is not None and next_ms <= clock_ms + SLOT_MS
         records: list[Record] = []
         for key in keys:
             record = self._find(key) if has_overlay else tables[hash(key) % TABLES].get(key)
             if record is None:
                 return None
             header = record[DIGEST_BYTES]
-            if header != _PLAIN and header != _AGED and 0 < _expires_ms(record) <= clock_ms:
+            if may_be_expired and header != _PLAIN and header != _AGED and 0 < _expires_ms(record) <= clock_ms:
                 return None
             records.append(record)
         return records

@@ -1,11 +1,14 @@
-"""The state machine's structs that nodes decode: pages, answers to idempotency ids, and parts of a history.
+"""The state machine's structs that nodes decode: pages, answers to idempotency ids, history and transactions.
 
 They have a module of their own because a module compiled with mypyc cannot define such structs.
 """
 
+from enum import IntEnum
+from typing import Any
+
 import msgspec
 
-from dkv.kv.commands import Id, Result, Row
+from dkv.kv.commands import Command, Id, Result, Row
 
 BLOCK_BYTES = 128 * 1024
 BLOCK_ITEMS = 500
@@ -161,3 +164,41 @@ class HistoryBlock(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=5
 
 class BadBlocks(Exception):
     """A snapshot cannot be loaded, because its blocks are not a complete state as written by ``KeyValue.freeze``."""
+
+
+class CompareTarget(IntEnum):
+    """Which property of a key a transaction compares.
+
+    For a key that does not exist, the revision and the creation revision are 0, and the value is not equal to any
+    operand.
+    """
+
+    VALUE = 0
+    REVISION = 1
+    CREATED = 2
+
+
+class Relation(IntEnum):
+    """The operator of a comparison, with the key's property on the left and the operand on the right."""
+
+    EQUAL = 0
+    NOT_EQUAL = 1
+    LESS = 2
+    GREATER = 3
+
+
+class Compare(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
+    """One comparison of a transaction. ``operand`` is a revision, or text or bytes. Values are compared as bytes."""
+
+    key: str
+    target: CompareTarget
+    relation: Relation
+    operand: Any
+
+
+class Transaction(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
+    """Comparisons and two branches. If ``otherwise`` is None, a failed comparison fails the transaction."""
+
+    compares: list[Compare]
+    then: list[Command]
+    otherwise: list[Command] | None = None

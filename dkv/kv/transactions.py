@@ -6,7 +6,6 @@ A branch may not write a key twice, because both values would have the same revi
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from enum import IntEnum
 from typing import Any, Final
 
 import msgspec
@@ -27,50 +26,13 @@ from dkv.kv.commands import (
     validate_key,
 )
 from dkv.kv.properties import IN_TRANSACTIONS, REVISING
+from dkv.kv.structs import Compare, CompareTarget, Relation, Transaction
 
 TXN_OPERATIONS_MAX: Final = 128
 """The maximum number of comparisons in a transaction, and of commands in each of its branches, as in etcd.
 
 The size is limited because the node can do nothing else while it applies a transaction.
 """
-
-
-class CompareTarget(IntEnum):
-    """Which property of a key a transaction compares.
-
-    For a key that does not exist, the revision and the creation revision are 0, and the value is not equal to any
-    operand.
-    """
-
-    VALUE = 0
-    REVISION = 1
-    CREATED = 2
-
-
-class Relation(IntEnum):
-    """The operator of a comparison, with the key's property on the left and the operand on the right."""
-
-    EQUAL = 0
-    NOT_EQUAL = 1
-    LESS = 2
-    GREATER = 3
-
-
-class Compare(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
-    """One comparison of a transaction. ``operand`` is a revision, or text or bytes. Values are compared as bytes."""
-
-    key: str
-    target: CompareTarget
-    relation: Relation
-    operand: Any
-
-
-class Transaction(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
-    """Comparisons and two branches. If ``otherwise`` is None, a failed comparison fails the transaction."""
-
-    compares: list[Compare]
-    then: list[Command]
-    otherwise: list[Command] | None = None
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode

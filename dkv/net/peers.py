@@ -18,10 +18,11 @@ import logging
 import secrets
 import socket
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 from enum import StrEnum
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
+
+import msgspec
 
 from dkv.faults.links import LinkFaults, name_in
 from dkv.net.dialling import dial
@@ -253,8 +254,7 @@ class OnDown(Protocol):
     def __call__(self, node: NodeId, *, reset: bool) -> None: ...
 
 
-@dataclass(frozen=True, slots=True)
-class PeerStatus:
+class PeerStatus(msgspec.Struct, frozen=True):
     """The state of the links to and from one peer. Bytes and frames are counted for the current connections only."""
 
     state: LinkState

@@ -285,10 +285,12 @@ def _memory_troubles(name: str, memory: Memory) -> Iterator[Trouble]:
     This problem does not make ``/readyz`` fail. All nodes are full at the same time, so a load balancer would drop them
     all, and clients could not delete keys to free memory.
     """
+    if not memory.full and memory.used_bytes < memory.limit_bytes * MEMORY_SHARE:
+        return
     use = f"{format_size(memory.used_bytes)} of the {format_size(memory.limit_bytes)} that {memory.limited_by} allows"
     if memory.full:
         yield Trouble("memory_full", f"{name}'s store is full, with {use}: sets are refused, deletes still work")
-    elif memory.used_bytes >= memory.limit_bytes * MEMORY_SHARE:
+    else:
         yield Trouble("memory_nearly_full", f"{name}'s store is nearly full, with {use}")
 
 

@@ -1,8 +1,9 @@
 """The status of a replica, as plain values."""
 
-from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final, NamedTuple
+
+import msgspec
 
 from dkv.raft.contracts import GroupId, NodeId
 
@@ -27,8 +28,7 @@ class Role(StrEnum):
     REMOVED = "removed"
 
 
-@dataclass(frozen=True, slots=True)
-class PeerProgress:
+class PeerProgress(msgspec.Struct, frozen=True):
     """The leader's view of a peer's replication progress.
 
     ``last_contact_s`` is the time since the peer's last reply, or since the election if ``has_answered`` is false.
@@ -50,8 +50,7 @@ class PeerProgress:
         return self.has_answered and self.last_contact_s < duration_s
 
 
-@dataclass(frozen=True, slots=True)
-class PeerBacklog:
+class PeerBacklog(msgspec.Struct, frozen=True):
     """The data that a peer still needs in order to catch up with the leader.
 
     This is the rest of the snapshot that is being sent to the peer, if there is one, plus the log entries that follow.
@@ -76,8 +75,7 @@ class OverdueWrite(NamedTuple):
     key: str
 
 
-@dataclass(frozen=True, slots=True)
-class CatchUpCounts:
+class CatchUpCounts(msgspec.Struct, frozen=True):
     """Counts of the events that occur when a replica catches up, since this replica was opened.
 
     These events are rare in a healthy cluster.
@@ -91,8 +89,7 @@ class CatchUpCounts:
     """Snapshots that stopped arriving partway, and were asked for again."""
 
 
-@dataclass(frozen=True, slots=True)
-class ReplicaStatus:
+class ReplicaStatus(msgspec.Struct, frozen=True):
     """A replica's state at one moment, for status pages, metrics and membership decisions.
 
     ``leader`` is None once this replica no longer receives messages from a leader. ``can_serve_reads`` is true if this

@@ -12,6 +12,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Protocol
 
+from mypy_extensions import mypyc_attr
+
 from dkv.runtime.linux import release_pages, sync, sync_data
 
 WRITEBACK_BYTES = 1024 * 1024
@@ -179,6 +181,7 @@ def drop_cache(path: Path) -> None:
         release_pages(file.fileno())
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)  # Tests override single operations.
 class OsFiles:
     """Implements ``Files`` with the operating system's calls."""
 

@@ -7,6 +7,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from dkv.directory import name_in
+from dkv.kv.state_machine import KeyValue
 from dkv.placement.reports import NodeReport, load_of, newest
 from dkv.placement.table import PER_NODE, Table, unsharded
 from dkv.raft.contracts import GroupId, NodeId
@@ -96,8 +97,12 @@ def replica_status(local: LocalGroup) -> dict[str, Any]:
         "slots": SLOTS if local.id == HOME and machine.shard is None else sum(local.ownership.owned),
         "keys": machine.count,
         "state_bytes": machine.size_bytes,
-        "prepared": 0 if machine.shard is None else len(machine.shard.prepared.taken),
+        "prepared": _prepared_count(machine),
     }
+
+
+def _prepared_count(machine: KeyValue) -> int:
+    return 0 if machine.shard is None else len(machine.shard.prepared.taken)
 
 
 def _group(routing: Routing, table: Table, group: GroupId) -> dict[str, Any]:
@@ -132,7 +137,7 @@ def group_figures(routing: Routing, is_up: Callable[[NodeId], bool]) -> list[Gro
         figures = GroupFigures(group, table.slots.count(group), len(voters), reachable)
         if local is not None:
             status = local.replica.status()
-            shown = replica_status(local)
+            machine = local.replica.machine
             figures = replace(
                 figures,
                 has_leader=status.leader is not None,
@@ -141,9 +146,9 @@ def group_figures(routing: Routing, is_up: Callable[[NodeId], bool]) -> list[Gro
                 commit_index=status.commit_index,
                 applied_index=status.applied_index,
                 log_bytes=status.log_bytes,
-                keys=shown["keys"],
-                state_bytes=shown["state_bytes"],
-                prepared=shown["prepared"],
+                keys=machine.count,
+                state_bytes=machine.size_bytes,
+                prepared=_prepared_count(machine),
                 proposals_pending=local.store.pending,
                 proposals_committed=local.store.committed_count,
                 proposals_failed=local.store.failed_count,

@@ -7,7 +7,8 @@ cluster, because the same positions would mean something else in another cluster
 A client's mirror reads the positions too (``dkv.protocol.positions``), so the first fields must keep their form.
 """
 
-from base64 import urlsafe_b64decode, urlsafe_b64encode
+from base64 import urlsafe_b64decode
+from binascii import URLSAFE_BASE64_ALPHABET, b2a_base64
 from collections.abc import Callable
 from typing import Annotated
 from zlib import crc32
@@ -86,7 +87,7 @@ def fingerprint(cluster: str) -> int:
 
 def encode_cursor(token: Cursor) -> str:
     """Encode a cursor in letters, digits, ``-`` and ``_``, which are safe in a query, a header and an event stream."""
-    return urlsafe_b64encode(_encode(token)).rstrip(b"=").decode()
+    return b2a_base64(_encode(token), padded=False, newline=False, alphabet=URLSAFE_BASE64_ALPHABET).decode()
 
 
 def decode_cursor(text: str, cluster: str) -> Cursor:

@@ -17,7 +17,8 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple, Protocol
 
 from dkv.kv.barriers import Arrived, Cleared, Left
-from dkv.kv.history import CLEARED, Change, Crossing, History, Place, last_whole_entry
+from dkv.kv.history import CLEARED, Change, Crossing, History, Place, last_whole_entry, place_at
+from dkv.runtime.tuples import new_tuple
 
 Offsets = tuple[Place, ...]
 """A watch's cursor: a position in the history of group 1, one in that of group 2, and so on.
@@ -39,11 +40,14 @@ class PlacedChange(NamedTuple):
     more: bool
 
 
-class Selection(NamedTuple):
+class Selection:
     """The keys of a watch: those that begin with ``prefix``, or only that key itself if ``is_exact``."""
 
-    prefix: str
-    is_exact: bool
+    __slots__ = ("is_exact", "prefix")
+
+    def __init__(self, prefix: str, is_exact: bool) -> None:
+        self.prefix = prefix
+        self.is_exact = is_exact
 
 
 class Track(Protocol):
@@ -85,14 +89,16 @@ class Merge:
         self.jumps += 1
 
     def padded(self, cursor: Offsets) -> Offsets:
-        return cursor + (START,) * (len(self.tracks) - len(cursor))
+        missing = len(self.tracks) - len(cursor)
+        return cursor + (START,) * missing if missing else cursor
 
     def reaches(self, cursor: Offsets) -> bool:
         """Whether this node still has all changes after ``cursor``, that is, none of them was dropped from a history.
 
         A cursor that is ahead of this node's histories also gives True.
         """
-        return all(track.history.reaches(place) for track, place in zip(self.tracks, self.padded(cursor), strict=False))
+        places = self.padded(cursor)
+        return all(track.history.reaches(places[at]) for at, track in enumerate(self.tracks))
 
     def first_kept(self, cursor: Offsets) -> Offsets:
         """Return the earliest cursor, at or after ``cursor``, from which a watch can still be served.
@@ -196,14 +202,14 @@ class Merge:
             return reached
         end = changes[-1].place
         changes = _selected(changes, keys)
-        for number, change in enumerate(changes, 1):
+        for number, change in enumerate(changes):
             entry = change.place.index
-            if number < len(changes):
-                more = changes[number].place.index == entry
+            if number + 1 < len(changes):
+                more = changes[number + 1].place.index == entry
             else:
                 more = reached.index == entry and _has_more(history, reached, keys)
             places[at] = change.place
-            batch.append(PlacedChange(change, tuple(places), more))
+            batch.append(new_tuple(PlacedChange, (change, tuple(places), more)))
         places[at] = end
         return reached
 
@@ -224,9 +230,10 @@ class Merge:
         if (crossing := history.next_crossing(place, until)) is not None:
             until = crossing.revision
         place = self._read_changes(places, at, until, keys, batch, count_max)
-        if crossing is None or place != Place(until):
+        is_complete = place == place_at(until)
+        if crossing is None or not is_complete:
             places[at] = place
-            return place == Place(until)
+            return is_complete
         places[at] = crossing.before
         deletion = _deletion_in(self._cross(places, at, crossing), keys.prefix)
         if deletion is not None and _selected([deletion], keys):

@@ -14,7 +14,8 @@ from unittest import mock
 
 from dkv.kv import idempotency
 from dkv.kv.commands import Command, Op, Result
-from dkv.kv.transactions import Compare, CompareTarget, Relation, Transaction, command_of
+from dkv.kv.structs import Compare, CompareTarget, Relation, Transaction
+from dkv.kv.transactions import command_of
 from dkv.raft.contracts import Damaged, NodeId
 from dkv.raft.replica import Replica
 from dkv.raft.status import ReplicaStatus

@@ -213,11 +213,11 @@ _MUTANTS = (
         "else-branch-needs-no-rights",
         "An access token reads and writes forbidden keys in the else branch of a transaction.",
         TxnRoutes,
-        "_transact",
+        "_check_rights",
         (
-            "check_commands(exchange.grant, commands)",
-            "check_commands(exchange.grant, transaction.then)\n"
-            "        unchecked = [each.key for each in transaction.otherwise or ()]\n"
+            "check_commands(exchange.grant, plan.commands)",
+            "check_commands(exchange.grant, plan.transaction.then)\n"
+            "        unchecked = [each.key for each in plan.transaction.otherwise or ()]\n"
             "        ACTS(*[key for key in unchecked if not key.startswith(exchange.grant.writable)])",
         ),
     ),

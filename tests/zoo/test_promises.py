@@ -13,7 +13,7 @@ from dkv.kv import features, locks
 from dkv.kv.commands import Batch, Code, Command, Op, encode_batch
 from dkv.kv.sharded import entries
 from dkv.kv.state_machine import KeyValue
-from dkv.kv.transactions import Compare, CompareTarget, Relation
+from dkv.kv.structs import Compare, CompareTarget, Relation
 from dkv.protocol.backup_format import Part
 from dkv.raft.storage.checkpoint import encode_record_head
 from tests.dkv.api.conftest import start_edge  # noqa: F401 - a fixture

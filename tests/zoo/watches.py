@@ -41,7 +41,7 @@ WATCHES = (
     Mutant(
         "tearing-watch",
         "Every event says that it ends its batch: a mirror shows half of a deploy.",
-        (edit(EventStream, "changes", ("_data_line(change, more))", "_data_line(change, False))")),),
+        (edit(EventStream, "changes", ("_event(change, more)", "_event(change, False)")),),
         faults=FAULTS,
         workload="watch",
     ),

@@ -5,7 +5,7 @@ from typing import Final
 
 import msgspec
 
-from dkv.api.bodies import CommandBody, DeleteBody, DeletedBody, DetailedReply, PutBody
+from dkv.api.bodies import CommandBody, CountBody, DeleteBody, DeletedBody, DetailedReply, PageBody, PutBody, TxnBody
 from dkv.api.openapi.document import OperationDoc
 from dkv.api.plans import BY_KEY, COMMAND, WATCH
 from dkv.api.response import BYTES, EVENTS, HTML, JSON, TEXT
@@ -114,7 +114,7 @@ KEYS: Final[Mapping[str, OperationDoc]] = {
         detail="Request each page with `next` as `token` until `next` is null.",
         parameters=scans.PARAMETERS,
         headers=READS,
-        answer=scans.PageBody,
+        answer=PageBody,
         answered={
             "last page": {"items": [{"key": "greeting", "val": "hello", "revision": 10}], "next": None, "token": "w"}
         },
@@ -126,7 +126,7 @@ KEYS: Final[Mapping[str, OperationDoc]] = {
         summary="Count the keys that begin with a prefix",
         parameters=scans.COUNT_PARAMETERS,
         headers=READS,
-        answer=scans.CountBody,
+        answer=CountBody,
         answered={"counted": {"count": 3}},
         errors=(*READ, UpgradePending),
     ),
@@ -208,7 +208,7 @@ KEYS: Final[Mapping[str, OperationDoc]] = {
         summary="Compare keys, then run one of two lists of commands, all or nothing",
         parameters=txn.PARAMETERS,
         headers=WRITES,
-        body=txn.TxnBody,
+        body=TxnBody,
         sent={"create": {"compare": [{"key": "greeting", "revision": 0}], "then": [_SET], "else": [_GET]}},
         answer=TransactionReply,
         answered={"then": {"succeeded": True, "replies": [_DONE]}, "else": {"succeeded": False, "replies": [_FOUND]}},

@@ -3,28 +3,25 @@
 ``GET /v1/count`` counts them, and ``GET /v1/du`` measures their folders.
 """
 
-from base64 import b64encode
-from collections.abc import Iterable
-from functools import partial
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
 from dkv.api.admission import costs
 from dkv.api.admission.bulk import Bulk
 from dkv.api.admission.limits import Limits
-from dkv.api.bodies import DeletedBody
+from dkv.api.bodies import CountBody, DeletedBody, PageBody
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import IDEMPOTENCY_KEY, Exchange
 from dkv.api.guard import Guard
-from dkv.api.item_cache import ItemCache
+from dkv.api.item_cache import ItemCache, key_items, value_items
 from dkv.api.plans import KEYS_TARGET, one_id, parse_delete
-from dkv.api.replies import BASE64, check_id
+from dkv.api.replies import check_id
 from dkv.api.response import Response
 from dkv.api.routing import Need, Resource
 from dkv.api.write_ids import WriteIds
 from dkv.errors import BadRequest, Busy, TooLarge
-from dkv.kv.commands import Code, Command, Dates, Op, Row, validate
+from dkv.kv.commands import Code, Command, Op, validate
 from dkv.kv.deletions import DELETIONS_MAX
 from dkv.kv.pages import PAGE_KEYS_MAX
 from dkv.kv.stored_page import StoredPage
@@ -54,41 +51,6 @@ The token for the next page contains both the delimiter and a key, and must have
 DELETE_PARAMETERS: Final = frozenset({"prefix"})
 
 
-class Item(msgspec.Struct, gc=False):
-    """One key of a page. ``val`` is left out if only keys were asked for. ``ttl`` is the seconds left, if the key
-    expires. ``encoding`` and ``type`` mark a value that is bytes.
-    """
-
-    key: str
-    val: str | msgspec.UnsetType = msgspec.UNSET
-    revision: int = 0
-    ttl: float | msgspec.UnsetType = msgspec.UNSET
-    encoding: str | msgspec.UnsetType = msgspec.UNSET
-    type: str | msgspec.UnsetType = msgspec.UNSET
-
-
-class PageBody(msgspec.Struct, gc=False):
-    """One page of a scan.
-
-    To get the next page, send the value of ``next`` as the query parameter ``token``. On the last page ``next`` is
-    null. The reply's field ``token`` has a different purpose: it is a position from which a watch can begin.
-
-    If the scan has a delimiter, keys that contain the delimiter after the prefix are grouped into ``folders``.
-    """
-
-    items: list[Item]
-    next: str | None
-    token: str
-    folders: list[str] | msgspec.UnsetType = msgspec.UNSET
-
-
-class CountBody(msgspec.Struct, gc=False):
-    """The number of keys."""
-
-    count: int
-
-
-_UNSET: Final = msgspec.UNSET
 _encode: Final = msgspec.json.Encoder().encode
 
 
@@ -151,13 +113,13 @@ class ScanRoutes:
         body = _encode(PageBody(items, None if scan.closes else reply.next, reply.token, folders))
         return self._envelope.reply(exchange, body, index=reply.index, level=reply.level)
 
-    def _items(self, page: Page | StoredPage, time_ms: int, *, keys_only: bool) -> list[Item]:
+    def _items(self, page: Page | StoredPage, time_ms: int, *, keys_only: bool) -> list[Any]:
         if not isinstance(page, StoredPage):
             rows = [(key, row) for key, row in page.rows if row.revision]  # The others are folders.
-            return _key_items(rows, time_ms) if keys_only else _value_items(rows, time_ms)
+            return key_items(rows, time_ms) if keys_only else value_items(rows, time_ms)
         if keys_only:
-            return _key_items(page.dates(), time_ms)
-        return self._cache.items(page, partial(_value_items, time_ms=time_ms))
+            return key_items(page.dates(), time_ms)
+        return self._cache.items(page, time_ms)
 
     async def _delete(self, exchange: Exchange) -> Response:
         exchange.parse_parameters(DELETE_PARAMETERS)
@@ -236,32 +198,3 @@ def plan_scan(exchange: Exchange) -> Scan:
         closes=exchange.flag("last"),
         delimiter=delimiter,
     )
-
-
-def _key_items(rows: Iterable[tuple[str, Row | Dates]], time_ms: int) -> list[Item]:
-    return [
-        Item(key, _UNSET, row.revision, _ttl_s(row.expires_ms, time_ms) if row.expires_ms else _UNSET)
-        for key, row in rows
-    ]
-
-
-def _value_items(rows: list[tuple[str, Row]], time_ms: int) -> list[Item]:
-    return [
-        Item(key, row.value, row.revision, _ttl_s(row.expires_ms, time_ms) if row.expires_ms else _UNSET)
-        if isinstance(row.value, str)
-        else _bytes_item(key, row.value, row, time_ms)
-        for key, row in rows
-    ]
-
-
-def _bytes_item(key: str, value: bytes, row: Row, time_ms: int) -> Item:
-    ttl_s = _ttl_s(row.expires_ms, time_ms) if row.expires_ms else _UNSET
-    return Item(key, b64encode(value).decode(), row.revision, ttl_s, BASE64, "bytes")
-
-
-def _ttl_s(expires_ms: int, time_ms: int) -> float:
-    """Return a scanned key's remaining time to live, in seconds.
-
-    The result is never 0, because a key that the scan has found has not expired yet according to the Raft log's clock.
-    """
-    return (expires_ms - time_ms) / 1000 if expires_ms > time_ms else 0.001

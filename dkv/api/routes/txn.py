@@ -19,7 +19,7 @@ import msgspec
 from dkv.api.admission import costs
 from dkv.api.admission.bulk import Bulk
 from dkv.api.admission.limits import Limits
-from dkv.api.bodies import CommandBody, CommandReply, DetailedReply
+from dkv.api.bodies import CompareBody, DetailedReply, TxnBody, TxnReply
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import IDEMPOTENCY_KEY, Exchange
 from dkv.api.guard import Guard, check_commands
@@ -42,10 +42,12 @@ from dkv.errors import BadRequest, DkvError, SlotMoved, TxnFailed
 from dkv.kv import features, transactions
 from dkv.kv.batches import BATCH_COMMANDS_MAX, validate_request
 from dkv.kv.commands import REVISION_MAX, Code, Command, Op, Result
-from dkv.kv.transactions import TXN_OPERATIONS_MAX, Compare, CompareTarget, Relation, Transaction, command_of
+from dkv.kv.structs import Compare, CompareTarget, Relation, Transaction
+from dkv.kv.transactions import TXN_OPERATIONS_MAX, command_of
 from dkv.notation import quoted
 from dkv.protocol.command_names import READING_TXN
 from dkv.protocol.levels import Level
+from dkv.raft.contracts import Ticket
 from dkv.raft.waiters import FutureTicket
 from dkv.store.contract import ReadReply
 from dkv.store.store import Store
@@ -70,36 +72,6 @@ RELATIONS: Final = {
     "<": Relation.LESS,
     ">": Relation.GREATER,
 }
-
-
-class CompareBody(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    """One comparison. Exactly one of ``val``, ``revision``, ``created`` and ``exists`` must be given. The key's current
-    value is the left operand of ``op``, and the given value is the right operand. ``encoding`` applies to ``val``.
-    """
-
-    key: str
-    val: str | None = None
-    revision: int | None = None
-    created: int | None = None
-    exists: bool | None = None
-    op: str = "="
-    encoding: str | None = None
-
-
-class TxnBody(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    """The body of ``POST /v1/txn``. ``id`` is the idempotency id."""
-
-    then: list[CommandBody] = []
-    compare: list[CompareBody] = []
-    otherwise: list[CommandBody] | None = msgspec.field(name="else", default=None)
-    id: str | None = None
-
-
-class TxnReply(msgspec.Struct, gc=False):
-    """The reply to a transaction. ``succeeded`` says that all comparisons held, so the ``then`` commands ran."""
-
-    succeeded: bool
-    replies: list[CommandReply | DetailedReply]
 
 
 _body: Final = msgspec.json.Decoder(TxnBody)
@@ -189,8 +161,45 @@ def _failed(compares: Sequence[Compare], result: Result) -> DkvError:
     return error
 
 
+class TxnPlan:
+    """A validated request: its transaction, the ``command`` that carries it, and the ``commands`` of both branches."""
+
+    __slots__ = ("command", "commands", "has_replies", "transaction")
+
+    def __init__(self, exchange: Exchange, body: bytes, has_replies: bool) -> None:
+        """Parse the request. Raises ``BadRequest`` or ``TooLarge``."""
+        self.transaction, self.command = parse_txn(body, exchange.header(IDEMPOTENCY_KEY) or "", has_replies)
+        self.commands = [*self.transaction.then, *(self.transaction.otherwise or ())]
+        self.has_replies = has_replies
+
+    def describe(self, exchange: Exchange) -> None:
+        """Record what the request does, for the metrics and for ``dkv top``."""
+        exchange.commands = self.commands
+        if all(each.op is Op.GET for each in self.commands):
+            exchange.command = READING_TXN
+
+
+def plan_of_small_write(exchange: Exchange, body: bytes) -> TxnPlan | None:
+    """Return the plan of a valid transaction that is small and has no gets, and so waits for nothing but its entry.
+
+    Any other needs the route's handler, which also reports errors.
+    """
+    if b'"get"' in body or costs.of_body(body, is_single=False) is not None:  # The handler need not parse it twice.
+        return None
+    try:
+        plan = TxnPlan(exchange, body, _has_replies(exchange))
+    except DkvError:
+        return None
+    return None if any(each.op is Op.GET for each in plan.commands) else plan
+
+
+def _has_replies(exchange: Exchange) -> bool:
+    exchange.parse_parameters(PARAMETERS)
+    return "replies" not in exchange.parameters or exchange.flag("replies")
+
+
 class TxnRoutes:
-    """The handler of ``POST /v1/txn``."""
+    """The handler of ``POST /v1/txn``, for both aiohttp and dkv's fast handler (``dkv.api.lane.hot``)."""
 
     def __init__(
         self, store: Store, guard: Guard, ids: WriteIds, envelope: Envelope, limits: Limits, bulk: Bulk
@@ -206,28 +215,38 @@ class TxnRoutes:
         return Resource(TXN_TARGET, {"POST": self._transact}, need=Need.TOKEN)
 
     async def _transact(self, exchange: Exchange) -> Response:
-        exchange.parse_parameters(PARAMETERS)
-        has_replies = "replies" not in exchange.parameters or exchange.flag("replies")
+        has_replies = _has_replies(exchange)
         exchange.deadline(self._timeout_s)  # A wrong timeout is refused before the body is read.
         body = await exchange.body(self._store.keys.check_leader)
         await exchange.wait_for_share(self._bulk, costs.of_body(body, is_single=False), self._timeout_s)
-        transaction, command = parse_txn(body, exchange.header(IDEMPOTENCY_KEY) or "", has_replies)
-        commands = [*transaction.then, *(transaction.otherwise or ())]
-        exchange.commands = commands
-        if all(each.op is Op.GET for each in commands):
-            exchange.command = READING_TXN
-        await exchange.wait_for_share(self._bulk, job_of_gets(self._store, commands), self._timeout_s)
+        plan = TxnPlan(exchange, body, has_replies)
+        plan.describe(exchange)
+        await exchange.wait_for_share(self._bulk, job_of_gets(self._store, plan.commands), self._timeout_s)
         self._guard.renew_grant(exchange)
-        if not exchange.grant.is_admin:
-            exchange.grant.check_read(each.key for each in transaction.compares)
-            check_commands(exchange.grant, commands)
+        self._check_rights(exchange, plan)
         deadline = exchange.deadline(self._timeout_s)
-        result = None if command.id else await self._read(exchange, transaction, deadline)
+        result = None if plan.command.id else await self._read(exchange, plan.transaction, deadline)
         if result is None:
-            (result,) = await self._store.keys.write(self._ids.attach(exchange, (command,)), deadline=deadline)
-        reply = txn_reply(transaction, command, result, has_replies)
+            (result,) = await self._store.keys.write(self._ids.attach(exchange, (plan.command,)), deadline=deadline)
+        return self.respond(exchange, plan, result)
+
+    def begin(self, exchange: Exchange, plan: TxnPlan, ticket: Ticket) -> None:
+        """Submit a transaction of ``plan_of_small_write`` without a coroutine. ``ticket`` gets a list of its result."""
+        deadline = exchange.deadline(self._timeout_s)
+        plan.describe(exchange)
+        self._check_rights(exchange, plan)
+        self._store.keys.begin_write(self._ids.attach(exchange, (plan.command,)), ticket, deadline=deadline)
+
+    def respond(self, exchange: Exchange, plan: TxnPlan, result: Result) -> Response:
+        """Make the reply from the transaction's result. Raises as ``txn_reply`` does."""
+        reply = txn_reply(plan.transaction, plan.command, result, plan.has_replies)
         exchange.attempt.has_lost_value = any(isinstance(each, DetailedReply) and each.lost for each in reply.replies)
         return self._envelope.reply(exchange, encode(reply))
+
+    def _check_rights(self, exchange: Exchange, plan: TxnPlan) -> None:
+        if not exchange.grant.is_admin:
+            exchange.grant.check_read(each.key for each in plan.transaction.compares)
+            check_commands(exchange.grant, plan.commands)
 
     async def _read(self, exchange: Exchange, transaction: Transaction, deadline: float) -> Result | None:
         """Run a transaction as one linearizable read. Returns None, without any effect, if it must go through the log.

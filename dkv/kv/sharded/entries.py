@@ -13,8 +13,7 @@ import msgspec
 from dkv.kv.commands import SYSTEM_PREFIX, UNREADABLE, BadBatch, Command, Id, MarkedId, Op, Result, Row, text_of
 from dkv.kv.properties import GROWING
 from dkv.kv.sharded.key_sets import NO_DELETION, KeySet, key_set_of
-from dkv.kv.structs import Answer, Run
-from dkv.kv.transactions import Compare
+from dkv.kv.structs import Answer, Compare, Run
 from dkv.slots import SLOTS
 
 

@@ -10,7 +10,8 @@ import msgspec
 
 from dkv.kv.commands import SYSTEM_PREFIX, VERSION_PREFIX, Command, Op, text_of
 from dkv.kv.properties import KEYED
-from dkv.kv.transactions import Compare, transaction_of
+from dkv.kv.structs import Compare
+from dkv.kv.transactions import transaction_of
 from dkv.kv.versions import names
 from dkv.slots import slot_of
 

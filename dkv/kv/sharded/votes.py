@@ -16,7 +16,8 @@ from dkv.kv.commands import Code, Command, Op, Result, note_of, text_of, with_no
 from dkv.kv.idempotency import fingerprint
 from dkv.kv.sharded.entries import Anchor, Branch, Part, Placed, Verdict, Vote, VoteKind
 from dkv.kv.sharded.key_sets import anchor_slot
-from dkv.kv.transactions import Transaction, transaction_of
+from dkv.kv.structs import Transaction
+from dkv.kv.transactions import transaction_of
 from dkv.kv.versions.notes import inheriting
 from dkv.slots import HOME, SLOTS, slot_of
 

@@ -210,7 +210,8 @@ class GuardedFiles:
 
         An ``OSError`` from the block is changed to name the original ``path``, which the user knows.
         """
-        reached = self._base / path.relative_to(self._lock.directory)
+        directory = self._lock.directory
+        reached = self._base if path == directory else self._base / path.relative_to(directory)
         try:
             yield reached
         except OSError as error:

@@ -13,7 +13,7 @@ from tests.waiting import until
 
 pytestmark = pytest.mark.asyncio
 
-SET, STATUS = request("PUT", "/v1/kv/a?raw", b"v"), request("GET", "/status")
+SET, HASHKV = request("PUT", "/v1/kv/a?raw", b"v"), request("GET", "/hashkv")
 LARGE = request("PUT", "/v1/kv/a?raw", b"v" * 5 * BODY_BYTES_MAX)
 PATIENT = Limits(keepalive_timeout_s=600, body_timeout_s=600)
 
@@ -35,7 +35,7 @@ async def statuses(edge, said, meanwhile=None):
     [
         (b"", 0),
         (SET * 3, 3),
-        (SET + STATUS + SET * 100, 102),
+        (SET + HASHKV + SET * 100, 102),
         (SET + LARGE + SET, 3),
         (SET + SET[:10], 1),
         (request("PUT", "/v1/locks/jobs?id=a&ttl=10&wait=5"), 1),

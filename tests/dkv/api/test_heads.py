@@ -30,7 +30,7 @@ HOT = [
 OTHER = [
     head("GET / HTTP/1.1", "Host: x"),
     head("HEAD /v1/kv/a HTTP/1.1"),
-    head("GET /status HTTP/1.1"),
+    head("GET /hashkv HTTP/1.1"),
     head("POST /v1/kv/a HTTP/1.1", "Content-Length: 1"),
     head("GET http://elsewhere/v1/kv/a HTTP/1.1"),
     head("GET /v1/kv/a HTTP/1.1", "Content-Length: 5"),

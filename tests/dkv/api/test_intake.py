@@ -60,7 +60,7 @@ def few_small_reads(monkeypatch):
     monkeypatch.setattr(intake, "SMALL_RELEASES_PER_PASS", 2)
 
 
-@pytest.mark.parametrize("path", [b"/v1/kv/k", b"/status"])
+@pytest.mark.parametrize("path", [b"/v1/kv/k", b"/hashkv"])
 async def test_a_burst_of_small_requests_is_read_over_many_event_loop_passes(
     path, start_edge, few_small_reads, monkeypatch
 ):
@@ -160,7 +160,7 @@ async def test_partly_read_requests_and_the_newest_request_are_resumed_first_dur
 
 async def test_a_connection_is_not_closed_as_idle_while_the_node_has_paused_reading_from_it(start_edge):
     async with start_edge() as edge:
-        await edge.ask("GET", "/status")
+        await edge.ask("GET", "/hashkv")
         [connection] = edge.server._server.connections
         for is_held in (True, False):
             edge.server._intake.holds = lambda transport, is_held=is_held: is_held

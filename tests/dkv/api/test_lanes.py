@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from dkv.api.admission.costs import CHEAP_MAX
 from dkv.api.admission.limits import Limits
 from dkv.api.handling import OnFollower
 from dkv.api.lane.heads import PROBE_PATHS
@@ -119,7 +120,7 @@ def hot(rng: random.Random) -> bytes:
 def odd(rng: random.Random) -> bytes:
     return rng.choice(
         (
-            request("GET", "/status"),
+            request("GET", "/hashkv"),
             request("GET", "/"),
             request("GET", "/nowhere"),
             request("HEAD", "/v1/kv/a"),
@@ -293,7 +294,7 @@ async def test_the_fast_lane_and_aiohttp_answer_identically_however_the_body_is_
             assert fast.startswith(b"HTTP/1.1 200 OK")
 
 
-async def test_a_status_request_hands_the_connection_from_the_fast_http_parser_to_aiohttp(start_edge: Any) -> None:
+async def test_a_rare_route_hands_the_connection_from_the_fast_http_parser_to_aiohttp(start_edge: Any) -> None:
     async with start_edge() as edge:
         assert (await edge.ask("POST", "/", {"cmd": "set", "key": "a", "val": "1"})).status == 200
         assert (await edge.ask("GET", "/v1/kv/a", X_DKV_Timeout="2s")).status == 200
@@ -301,7 +302,7 @@ async def test_a_status_request_hands_the_connection_from_the_fast_http_parser_t
         assert (await edge.ask("POST", "/v1/txn", {"then": [{"cmd": "get", "key": "a"}]})).status == 200
         assert (await edge.ask("GET", "/v1/kv?limit=1")).status == 200
         assert len(edge.server._lanes.open) == 1
-        assert (await edge.ask("GET", "/status")).status == 200
+        assert (await edge.ask("GET", "/hashkv")).status == 200
         assert not edge.server._lanes.open
 
 
@@ -322,6 +323,38 @@ async def test_a_client_that_pipelines_requests_without_reading_replies_stops_be
         await until(lambda: len(edge.server._lanes.open) <= 1)
         assert len(store.reads) < 4000
         writer.transport.abort()
+
+
+@pytest.mark.plain
+@pytest.mark.parametrize(
+    ("command", "needs_task"),
+    [
+        (b'{"cmd":"set","key":"a","val":"1"}', False),
+        (b'{"cmd":"delete","key":"a"}', False),
+        (b'{"cmd":"get","key":"a"}', True),
+        (b'{"cmd":"\\u0067et","key":"a"}', True),
+        (b",".join(b'{"cmd":"delete","key":"%d"}' % number for number in range(CHEAP_MAX + 1)), True),
+    ],
+    ids=["set", "delete", "get", "escaped get", "large"],
+)
+async def test_only_a_small_transaction_without_gets_is_served_without_a_task(start_edge, command, needs_task):
+    """The others may have to queue for memory, which only the route's handler does."""
+    tasks = []
+
+    def make_task(loop, coroutine, **options):
+        tasks.append(coroutine.__qualname__)
+        return asyncio.Task(coroutine, loop=loop, **options)
+
+    async with start_edge() as edge:
+        reader, writer = await asyncio.open_connection("127.0.0.1", edge.port)
+        writer.write(request("GET", "/livez"))
+        await reader.readuntil(b"\r\n\r\n")
+        asyncio.get_running_loop().set_task_factory(make_task)
+        writer.write(request("POST", "/v1/txn", b'{"then":[%b]}' % command))
+        await reader.readuntil(b'"succeeded":true')
+        asyncio.get_running_loop().set_task_factory(None)
+        writer.close()
+    assert ("HotRoutes._serve_routed" in tasks) == needs_task
 
 
 @pytest.mark.parametrize(("connections_max", "is_kept"), [(100, True), (1, False)])

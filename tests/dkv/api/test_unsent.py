@@ -9,7 +9,8 @@ from unittest import mock
 import pytest
 
 from dkv.api import server
-from dkv.api.routes.watches import Caller, Stream
+from dkv.api.plans import WatchPlan
+from dkv.api.watch_stream import Caller, Stream
 from tests.dkv.api.raw_requests import request
 from tests.dkv.api.watching import Watched
 from tests.pki import Pki
@@ -134,7 +135,7 @@ async def test_the_write_timeout_restarts_while_the_client_keeps_reading(is_pati
 
 async def test_a_watcher_that_reads_part_of_its_event_counts_as_making_progress():
     transport = mock.Mock(**{"get_write_buffer_size.side_effect": [900_000, 600_000, 599_000]})
-    stream = Stream(None, transport, None, Caller({}, True))
+    stream = Stream(None, transport, WatchPlan("", "", False), Caller({}, True))
     stream.pause_writing()
     assert [stream.has_read(), stream.has_read()] == [True, False]
 

@@ -37,7 +37,7 @@ async def watched(inside: Inside) -> Watched:
 
 
 @pytest.mark.asyncio
-@pytest.mark.parametrize("before", ["", "/status"])
+@pytest.mark.parametrize("before", ["", "/hashkv"])
 async def test_a_watch_reports_new_writes_and_can_resume_from_an_event_token(
     start_edge: StartEdge, watched: Watched, before: str
 ) -> None:
@@ -371,7 +371,7 @@ async def test_common_http_libraries_receive_each_watch_event_immediately_and_co
 
 
 @pytest.mark.asyncio
-@pytest.mark.parametrize("before", ["", "/status"], ids=["lane", "aiohttp"])
+@pytest.mark.parametrize("before", ["", "/hashkv"], ids=["lane", "aiohttp"])
 async def test_only_a_limited_number_of_watchers_get_pings_and_only_on_request(
     start_edge: StartEdge, watched: Watched, before: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

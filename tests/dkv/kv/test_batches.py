@@ -16,7 +16,8 @@ from dkv.kv.batches import (
     validate_request,
 )
 from dkv.kv.commands import KEY_BYTES_MAX, VALUE_BYTES_MAX, VALUE_BYTES_MOST, Batch, Command, Op, encode_batch, validate
-from dkv.kv.transactions import Transaction, command_of
+from dkv.kv.structs import Transaction
+from dkv.kv.transactions import command_of
 from tests.tiers import scaled
 
 COMMANDS = st.builds(

@@ -7,8 +7,8 @@ import pytest
 
 from dkv.kv.commands import Batch, Code, Command, Op, encode_batch
 from dkv.kv.state_machine import KeyValue
-from dkv.kv.structs import Query
-from dkv.kv.transactions import Compare, CompareTarget, Relation, Transaction, command_of
+from dkv.kv.structs import Compare, CompareTarget, Query, Relation, Transaction
+from dkv.kv.transactions import command_of
 
 KEY = "a/b"
 EXPIRES_MS = 1001

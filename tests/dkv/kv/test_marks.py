@@ -12,8 +12,7 @@ from dkv.kv.log_clock import MARK_STEP_MS, MarkClock
 from dkv.kv.sharded import entries
 from dkv.kv.sharded.entries import Branch, Finish, Part, Prepare, TxnId, Verdict
 from dkv.kv.state_machine import KeyValue
-from dkv.kv.structs import Answer, Group
-from dkv.kv.transactions import Transaction
+from dkv.kv.structs import Answer, Group, Transaction
 from dkv.store.quota import grows
 
 

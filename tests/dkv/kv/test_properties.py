@@ -9,7 +9,8 @@ import dkv
 from dkv.kv import features
 from dkv.kv.commands import Command, Op
 from dkv.kv.properties import PROPERTIES
-from dkv.kv.transactions import Transaction, command_of
+from dkv.kv.structs import Transaction
+from dkv.kv.transactions import command_of
 
 
 def test_every_operation_declares_properties_with_a_valid_feature_level():

@@ -18,7 +18,8 @@ from dkv.kv.commands import ANY_REVISION, Batch, Command, Op, Result, encode_bat
 from dkv.kv.digest import digest_hex, hash_bytes, number
 from dkv.kv.key_order import CHUNK_KEYS
 from dkv.kv.state_machine import KeyValue
-from dkv.kv.transactions import Compare, CompareTarget, Relation, Transaction, command_of
+from dkv.kv.structs import Compare, CompareTarget, Relation, Transaction
+from dkv.kv.transactions import command_of
 
 from .twin import Twin
 

@@ -14,8 +14,8 @@ from dkv.kv.history import Place
 from dkv.kv.sharded.entries import Branch, Verdict, Vote, VoteKind
 from dkv.kv.sharded.votes import divide, verdict_of
 from dkv.kv.state_machine import KeyValue
-from dkv.kv.structs import Query
-from dkv.kv.transactions import Compare, CompareTarget, Relation, Transaction, command_of
+from dkv.kv.structs import Compare, CompareTarget, Query, Relation, Transaction
+from dkv.kv.transactions import command_of
 from dkv.kv.versions import names, recording, stored
 from dkv.kv.versions.notes import Retentions
 from dkv.kv.versions.recording import GRACE_MS, NEW_LENGTH_MAX, VERSIONS_MAX

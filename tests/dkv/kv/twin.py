@@ -4,7 +4,8 @@ from dataclasses import dataclass, field
 
 from dkv.kv import features
 from dkv.kv.commands import ANY_REVISION, Batch, Code, Command, Op, Result, Row
-from dkv.kv.transactions import CompareTarget, Relation, transaction_of
+from dkv.kv.structs import CompareTarget, Relation
+from dkv.kv.transactions import transaction_of
 
 
 @dataclass

@@ -18,7 +18,8 @@ from dkv.errors import (
 )
 from dkv.kv import features, settings
 from dkv.kv.commands import VALUE_BYTES_MAX, Batch, Code, Command, Op, Row, decode_batch, encode_batch
-from dkv.kv.transactions import Transaction, command_of
+from dkv.kv.structs import Transaction
+from dkv.kv.transactions import command_of
 from dkv.protocol import invitations
 from dkv.protocol.levels import Level
 from dkv.raft.status import Role

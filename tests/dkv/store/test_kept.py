@@ -12,7 +12,8 @@ from dkv.kv.commands import Batch, Command, Op, encode_batch
 from dkv.kv.sharded import entries
 from dkv.kv.sharded.entries import Part, Prepare, TxnId
 from dkv.kv.state_machine import KeyValue
-from dkv.kv.transactions import Transaction, command_of
+from dkv.kv.structs import Transaction
+from dkv.kv.transactions import command_of
 from dkv.kv.versions import names, rules
 from dkv.kv.versions.notes import Retentions
 from dkv.kv.versions.rules import Rule, Rules

@@ -10,7 +10,8 @@ from dkv.kv import features, locks
 from dkv.kv.commands import Batch, Command, Op, encode_batch
 from dkv.kv.sharded import entries as steps
 from dkv.kv.state_machine import KeyValue
-from dkv.kv.transactions import Transaction, command_of
+from dkv.kv.structs import Transaction
+from dkv.kv.transactions import command_of
 from dkv.store.quota import Limit, Quota, estimate_bytes, grows
 
 Inside = Any

@@ -16,7 +16,7 @@ from dkv.errors import Compacted, DkvError, MarkExpired, NotLeader, Outcome
 from dkv.kv import transactions
 from dkv.kv.commands import Code, Command, MarkedId, Op, Result, Row
 from dkv.kv.idempotency import TRANSIENT
-from dkv.kv.transactions import Compare, CompareTarget, Relation, Transaction
+from dkv.kv.structs import Compare, CompareTarget, Relation, Transaction
 from dkv.protocol.levels import Level
 from dkv.store.contract import Scan, ScanReply
 from tests.sim.shards.model import Request

@@ -7,7 +7,8 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from dkv.kv.commands import ANY_REVISION, Code, Command, Op, Result, Row
-from dkv.kv.transactions import Compare, CompareTarget, Relation, transaction_of
+from dkv.kv.structs import Compare, CompareTarget, Relation
+from dkv.kv.transactions import transaction_of
 from tests.sim.shards.rules import Broken, Rule
 
 

@@ -9,7 +9,7 @@ import pytest
 from dkv.errors import DkvError
 from dkv.kv import transactions
 from dkv.kv.commands import Op
-from dkv.kv.transactions import Transaction
+from dkv.kv.structs import Transaction
 from dkv.protocol.levels import Level
 from dkv.sharding import reconciler
 from tests.sim.shards.model import Request

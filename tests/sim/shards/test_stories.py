@@ -14,7 +14,7 @@ from dkv.kv.commands import Command, Op
 from dkv.kv.expiries import SLOT_MS
 from dkv.kv.rows import Rows
 from dkv.kv.sharded.entries import Part
-from dkv.kv.transactions import Compare, CompareTarget, Relation, Transaction
+from dkv.kv.structs import Compare, CompareTarget, Relation, Transaction
 from dkv.placement.orders import MoveOrder
 from dkv.protocol.levels import Level
 from dkv.sharding import reconciler
