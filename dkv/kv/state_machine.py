@@ -618,8 +618,7 @@ class KeyValue:
         """Prepare for the next snapshot in a small step, and return whether the preparation is complete.
 
         Each call merges some of the writes that were buffered during the last snapshot into the main tables (see
-        ``rows``). Otherwise ``freeze`` would have to merge them all at once. That took 0.7 s on a busy node that had
-        applied 400,000 sets during a checkpoint.
+        ``rows``). Otherwise ``freeze`` would have to merge them all at once, which takes about 0.7 s for 400,000 sets.
         """
         self._rows.merge(PREPARE_STEP)
         return self._rows.is_merged

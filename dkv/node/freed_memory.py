@@ -31,8 +31,8 @@ memory is low it cannot rely on such reuse, because Python cannot put small obje
 LONG_PAUSE_BYTES: Final = 768 * 1024 * 1024
 """The process size above which returning freed memory to the operating system stalls the process noticeably.
 
-At this size the stall may last 0.2 s, which is a third of the election timeout. A process of 3 GB stalled for up to 0.8
-s. So a leader of this size returns no memory while it leads, unless memory is low.
+At this size the stall may last 0.2 s, which is a third of the election timeout. At 3 GB it may last 0.8 s. So a leader
+of this size returns no memory while it leads, unless memory is low.
 """
 
 STAGGER_S: Final = 5.0

@@ -133,8 +133,8 @@ JIT_LATER_S = 6.0
 """The warm-up time of a system on a JVM before each new kind of operation.
 
 JIT_FIRST_S applies instead before the system's first workload. The warm-up is long because a JVM interprets code until
-it has run often enough, and its compilers compete for the cores. ZooKeeper's throughput of sets still doubled after ten
-seconds of load.
+it has run often enough, and its compilers compete for the cores. ZooKeeper's throughput of sets can still double after
+ten seconds of load.
 """
 TRIALS = 4
 """About how many different numbers of connections are tried per system. Each trial takes half of the warm-up time.

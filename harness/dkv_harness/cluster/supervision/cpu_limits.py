@@ -21,7 +21,7 @@ from dkv_harness.runtime import linux
 LIMITER = "signals"
 """The name under which runs record this way of limiting CPU use.
 
-Versions up to 0.13 used a cgroup quota instead, which gave different latencies.
+Latencies depend on the method, so runs with different limiters cannot be compared.
 """
 TICK_S = 0.005
 """The minimum interval between two checks of CPU use. It is roughly how long a busy node runs at a stretch."""

@@ -186,7 +186,7 @@ class Machine:
     def _read_node(self, node: Mapping[str, Any], used: Used) -> None:
         """Add one node's CPU time, memory and CPU throttling to ``used``. ``node`` is the supervisor's record of it.
 
-        A supervisor of version 0.13 does not report the CPU limit. The limit is then taken from the cgroup's quota.
+        Two things can throttle a node: the supervisor's CPU limit, and the quota of a cgroup, as in a container.
         """
         name = node["name"]
         pid = node["pid"]
