@@ -9,11 +9,13 @@ import resource
 from collections.abc import Callable, Mapping
 from typing import Any, Final, cast
 
+import aiohttp
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 from yarl import URL
 
 from dkv.api.admission.intake import Intake
+from dkv.errors import StartupError
 from dkv.runtime.connection_errors import contained, end_connection
 
 DESCRIPTORS_RESERVED: Final = 256
@@ -36,7 +38,40 @@ RESERVE_DESCRIPTORS_MAX: Final = 16
 They are used for connections beyond the connection limit, and only if no other descriptors are free.
 """
 
+AIOHTTP_NAMES: Final = frozenset(
+    {
+        "_buffer_paused",
+        "_current_request",
+        "_handle_request",
+        "_keepalive_timeout",
+        "_lingering_time",
+        "_loop",
+        "_messages",
+        "_next_keepalive_close_time",
+        "_process_keepalive",
+        "_reading_paused",
+        "_request_count",
+        "_waiter",
+    }
+)
+"""The private names of aiohttp's ``RequestHandler`` that this module uses or overrides."""
+
 MalformedHandler = Callable[[web.BaseRequest, BaseException | None, str], web.StreamResponse]
+
+
+def check_aiohttp() -> None:
+    """Raise ``StartupError`` if aiohttp lacks one of ``AIOHTTP_NAMES``.
+
+    Any release may rename them. A node would then fail only at some requests, or silently lose an override.
+    """
+    present: set[str] = set()
+    for base in web.RequestHandler.__mro__:
+        present.update(vars(base), getattr(base, "__static_attributes__", ()))
+    if missing := sorted(AIOHTTP_NAMES - present):
+        raise StartupError(
+            f"aiohttp {aiohttp.__version__} lacks RequestHandler.{missing[0]}, which dkv needs. The node has not "
+            "started, and its data are unchanged. Install an older aiohttp, or a newer dkv."
+        )
 
 
 def descriptors_for_clients() -> int:

@@ -97,9 +97,11 @@ async def _node(config: Config, raft: socket.socket | None, manager: ServiceMana
     # node does not need them, as it trusts only the authorities of --tls-ca.
     authorities = os.environ.get("SSL_CERT_FILE", os.devnull)
     os.environ["SSL_CERT_FILE"] = os.devnull
+    from dkv.api.connection import check_aiohttp
     from dkv.node.node import Node
 
     os.environ["SSL_CERT_FILE"] = authorities
+    check_aiohttp()
     gc.freeze()
     gc.enable()
     loop = asyncio.get_running_loop()
