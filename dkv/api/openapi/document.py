@@ -230,7 +230,8 @@ def document(resources: Iterable[Resource], operations: Mapping[str, OperationDo
     return {
         "openapi": VERSION,
         "info": {"title": "dkv", "version": version, "summary": "A replicated key-value store", "description": ABOUT},
-        "servers": [{"url": "/", "description": "The node that served this document"}],
+        # The URL is relative to the document's own, so it also holds below a proxy's path, such as /dkv/.
+        "servers": [{"url": ".", "description": "The node that served this document"}],
         "tags": [{"name": tag} for tag in dict.fromkeys(each.tag for each in (*operations.values(), *known.values()))],
         "paths": paths,
         "security": [{}, {"token": []}],

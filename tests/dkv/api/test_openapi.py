@@ -4,7 +4,7 @@ import json
 import re
 from collections.abc import Iterator
 from typing import Any
-from urllib.parse import urlencode
+from urllib.parse import urlencode, urljoin
 
 import msgspec
 import pytest
@@ -115,6 +115,13 @@ async def test_openapi_json_is_a_valid_openapi_3_1_document(start_edge: Any) -> 
                 status in ("200", "304") or "application/json" in each.responses[status].content
                 for status in each.responses
             )
+
+
+@pytest.mark.parametrize("base", ["http://node:30001/", "https://proxy/dkv/"])
+async def test_the_server_in_openapi_is_where_the_document_came_from(start_edge: Any, base: str) -> None:
+    async with start_edge() as edge:
+        (server,) = (await read(edge))["servers"]
+    assert urljoin(f"{base}openapi.json", server["url"]) == base
 
 
 async def test_every_served_route_has_an_openapi_description(start_edge: Any) -> None:
