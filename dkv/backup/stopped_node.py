@@ -95,6 +95,7 @@ def stopped_node(directory: Path, progress: Progress, files: Files = OS_FILES) -
 
     Raises ``StartupError``, ``DiskFull`` or ``OSError``.
     """
+    _require_readable(directory)
     if (directory / set_aside.PLAN).exists():
         raise StartupError(
             f"the node that uses {directory} was about to join another cluster: start it once to let it finish"
@@ -107,6 +108,16 @@ def stopped_node(directory: Path, progress: Progress, files: Files = OS_FILES) -
     with ExitStack() as locks:
         _lock_for_reading(directory, locks)
         yield _read(directory, source, files, progress, locks.close)
+
+
+def _require_readable(directory: Path) -> None:
+    """Raise ``StartupError`` if permission is lacking, because ``glob`` and ``exists`` would just find no files."""
+    try:
+        os.listdir(os.path.join(directory, os.curdir))  # The dot also needs the permission to enter the directory.
+    except PermissionError:
+        raise StartupError(f"this user may not read {directory}: run the command as the directory's owner") from None
+    except FileNotFoundError, NotADirectoryError:
+        pass  # The caller says that this is no data directory.
 
 
 def log_paths(directory: Path) -> list[Path]:

@@ -75,6 +75,18 @@ def test_recover_warns_about_data_loss_and_changes_nothing_unless_confirmed(surv
     assert contents(survivor) == before
 
 
+@pytest.mark.parametrize("mode", [0o000, 0o100, 0o400])
+def test_a_data_directory_without_permission_is_not_called_empty(survivor, mode):
+    survivor.chmod(mode)
+    try:
+        if os.access(survivor, os.R_OK | os.X_OK):
+            pytest.skip("this user may read every directory")
+        with pytest.raises(StartupError, match="this user may not read"):
+            look(survivor)
+    finally:
+        survivor.chmod(0o700)
+
+
 def test_recover_refuses_a_missing_or_damaged_data_directory_and_changes_nothing(survivor, tmp_path):
     assert "not a data directory" in dkv("recover", "--data-dir", tmp_path / "absent", "--yes", code=1).stderr
     assert not (tmp_path / "absent").exists()
