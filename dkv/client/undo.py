@@ -15,7 +15,7 @@ from typing import Final
 
 import msgspec
 
-from dkv.client.requests import arguments, calls
+from dkv.client.requests import calls
 from dkv.client.requests.calls import Command, Steps
 from dkv.client.requests.changes import Listing, begins_with, is_recorded_since, reading_new_value, value_before
 from dkv.client.requests.txn import Delete, Set
@@ -116,12 +116,13 @@ def planning(session: Session, key: str, is_prefix: bool, at: datetime | None, *
 
 def _outline(key: str, is_prefix: bool, at: object) -> Listing:
     """Return a listing without values that finds one change of the request. Raises ``BadArgument``."""
-    if is_prefix and not arguments.text("prefix", key):
-        raise BadArgument("The prefix is empty, and so would mean every key; nothing was sent.")
     if at is not None and not isinstance(at, datetime):
         raise BadArgument(f"at is of type {type(at).__name__}, but must be the time of a change. Nothing was sent.")
     time = None if at is None else at.astimezone(UTC)
-    return Listing(key, is_prefix, limit=1, has_values=False, select=lambda each: time in (None, each.time))
+    outline = Listing(key, is_prefix, limit=1, has_values=False, select=lambda each: time in (None, each.time))
+    if is_prefix and not key:
+        raise BadArgument("The prefix is empty, and so would mean every key; nothing was sent.")
+    return outline
 
 
 def _no_request(key: str, is_prefix: bool, at: datetime | None) -> KeyNotFound:

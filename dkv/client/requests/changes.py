@@ -14,6 +14,7 @@ from dkv.client.requests.arguments import Duration
 from dkv.client.requests.calls import Call, Kind, Steps
 from dkv.client.requests.protocol import Garbage, Reply, Request
 from dkv.errors import BadArgument
+from dkv.notation import quoted
 from dkv.protocol.changes import (
     PATH,
     PURGE_PATH,
@@ -179,6 +180,16 @@ def _change[T](method: str, path: str, query: dict[str, str], reply: type[T]) ->
 
 
 def _subject(key: str, is_prefix: bool) -> dict[str, str]:
+    """Return the query that names a key or a prefix. Raises ``BadArgument``.
+
+    Other calls take the prefix itself as ``prefix``. Here such a text would count as true, and so select other keys.
+    """
+    flag: object = is_prefix
+    if isinstance(flag, str | bytes) and flag and flag != key:
+        raise BadArgument(
+            f"prefix is {quoted(flag)}, but must be True or False. Give the prefix as the first argument, with "
+            "prefix=True. Nothing was sent."
+        )
     name = "prefix" if is_prefix else "key"
     return {name: arguments.text(name, key)}
 

@@ -8,7 +8,7 @@ import pytest
 from dkv.api.routes.txn import parse_txn
 from dkv.client import BadArgument, Change, ChangedValue, Client, HistoryRule, NoSpace, TxnFailed, UnknownOutcome
 from dkv.client.locking.locks import drive
-from dkv.client.requests.changes import new_value
+from dkv.client.requests.changes import new_value, purge
 from dkv.client.undo import KeyState, Undo, UndoneChange, lost_versions, state_of, writing
 from dkv.kv.batches import validate_request
 from dkv.kv.commands import KEY_BYTES_MAX, Note, with_note
@@ -170,3 +170,17 @@ def test_an_undo_that_may_have_written_some_keys_says_how_to_finish_it(errors, c
 def test_an_invalid_argument_is_refused_before_anything_is_sent(key, more):
     with pytest.raises(BadArgument):
         Client("127.0.0.1:1").undo(key, **more)
+
+
+@pytest.mark.parametrize("call", ["changes", "undo", "purge_history"])
+@pytest.mark.parametrize("key", ["", "c/"])
+def test_a_text_as_the_flag_prefix_is_refused_before_it_selects_other_keys(call: str, key: str) -> None:
+    with Client("127.0.0.1:1") as client, pytest.raises(BadArgument, match="prefix is 'h/', but must be True or False"):
+        getattr(client, call)(key, prefix="h/")
+
+
+@pytest.mark.parametrize(
+    ("flag", "name"), [(True, "prefix"), (1, "prefix"), ("h/", "prefix"), (None, "key"), (0, "key"), ("", "key")]
+)
+def test_any_flag_prefix_that_selects_the_intended_keys_is_accepted(flag, name: str) -> None:
+    assert purge("h/", flag).request.path.endswith(f"?{name}=h%2F")
