@@ -328,6 +328,8 @@ def test_an_invalid_setting_is_refused_with_advice_on_how_to_correct_it(
         ("[raft_options]\nheartbeat_s = 9.0", r"three times heartbeat_s \(9\) must be less"),
         ("[raft_options]\nspeed = 9.0", "speed"),
         ("[autopilot]\nspeed = 9.0", "speed"),
+        pytest.param("replicas = " + "9" * 5000, "thousands of digits", id="a long decimal number"),
+        pytest.param("join = [0x" + "f" * 5000 + "]", "thousands of digits", id="a long hexadecimal number"),
         ("[autopilot]\nremove_failed_after_s = 0.0", "must be more than 0"),
     ],
 )
