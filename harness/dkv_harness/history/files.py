@@ -4,10 +4,11 @@ The format is recognised by the content, never by the file's name. A run that is
 an incomplete last line, which is ignored. Any other unreadable line is an error that names the line.
 """
 
+import io
 import json
 import re
 import zlib
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -27,6 +28,8 @@ OWN = re.compile(r'\s*+\{[^{}\n]*"format"')
 """Matches the header of this project's format. Any other JSON is taken to have Jepsen's fields."""
 COMMENT = re.compile(r"^[ \t]*+//.*$", re.MULTILINE)
 GZIP = b"\x1f\x8b"
+BLOCK_BYTES = 64 * 1024
+"""How much of a file is read at once. A block of gzip can expand to a thousand times this size."""
 UNKNOWN = (
     "this is not a history that can be read: neither JSON lines, nor EDN (Jepsen, Knossos, Elle), nor Jepsen's log or "
     "history.txt, nor CSV with columns named process, f and value. "
@@ -91,13 +94,18 @@ def write(path: Path, header: Header, events: Iterable[Event]) -> None:
 
 def read(path: Path) -> History:
     """Read a history file of any supported format. Raises HistoryError or OSError."""
-    return parse(path.read_bytes())
+    with path.open("rb") as file:
+        return _parsed(file)
 
 
 def parse(content: bytes) -> History:
     """Recognise the format and read the history. A blank file is an empty history. Raises HistoryError."""
+    return _parsed(io.BytesIO(content))
+
+
+def _parsed(file: BinaryIO) -> History:
     try:
-        text = decoded(_unpacked(content))
+        text = _text_of(file)
     except NoText as error:
         raise HistoryError(str(error)) from error
     if not text or text.isspace():
@@ -158,12 +166,39 @@ def _history(name: str, header: Header | None, ordered: Ordered, done: str = "")
     return History(f"{name}{order}{done}", header, ordered.events, ordered.loose, ordered.processes)
 
 
-def _unpacked(content: bytes) -> bytes:
-    """Decompress the content if it is gzip. A truncated file is decompressed as far as it goes."""
-    if not content.startswith(GZIP):
-        return content
+def _text_of(file: BinaryIO) -> str:
+    """Read and decode a file. Raises NoText or HistoryError.
+
+    The content is checked whenever its size has doubled, so that an enormous or endless line cannot fill the memory.
+    """
+    content = io.BytesIO()
+    check_at_bytes = limits.LINE_CHARACTERS_MAX
+    for block in _blocks(file):
+        content.write(block)
+        if content.tell() > check_at_bytes:
+            _check_beginning(decoded(content.getvalue()))
+            check_at_bytes = 2 * content.tell()
+    return decoded(content.getvalue())
+
+
+def _check_beginning(text: str) -> None:
+    """Raise HistoryError if a file that begins with this text exceeds a limit, however it continues."""
+    if not JSON_START.match(text) and not EDN_START.match(text):
+        limits.refuse_long_lines(text)
+    elif limits.long_line(text, limits.LINE_CHARACTERS_MAX) is not None:
+        limits.refuse_long_tokens(text)
+
+
+def _blocks(file: BinaryIO) -> Iterator[bytes]:
+    """Yield the file's content, decompressed if it is gzip. A truncated file is decompressed as far as it goes."""
+    block = file.read(BLOCK_BYTES)
+    gzip = zlib.decompressobj(wbits=31) if block.startswith(GZIP) else None
     try:
-        return zlib.decompressobj(wbits=31).decompress(content)
+        while block:
+            yield block if gzip is None else gzip.decompress(block)
+            if gzip is not None and gzip.eof:
+                return
+            block = file.read(BLOCK_BYTES)
     except zlib.error as error:
         raise HistoryError(f"this looks like gzip but cannot be decompressed: {error}") from error
 

@@ -1,8 +1,11 @@
 """One endless token or line is refused in every format; large values and long histories are not."""
 
+import gzip
 import itertools
 import json
+import random
 import re
+from collections.abc import Callable
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -49,6 +52,31 @@ def test_a_single_line_history_is_limited_only_by_the_length_of_each_token(small
     assert len(files.parse(history(100)).events) == 96
     with pytest.raises(HistoryError, match="which is the limit"):
         files.parse(history(102))
+
+
+@pytest.mark.parametrize("pack", [bytes, gzip.compress], ids=["plain", "gzip"])
+@pytest.mark.parametrize("form", [*FORMATS.values(), "%s"], ids=[*FORMATS, "none"])
+@pytest.mark.plain
+def test_an_overlong_token_is_refused_before_the_rest_of_the_file_is_read(
+    small: None, monkeypatch: pytest.MonkeyPatch, form: str, pack: Callable[[bytes], bytes]
+) -> None:
+    monkeypatch.setattr(files, "BLOCK_BYTES", 100)
+    token = random.Random(1).randbytes(10_000).hex()
+    no_text = b"\xff" * 10  # A reader that got this far would complain of the encoding.
+    with pytest.raises(HistoryError, match="which is the limit"):
+        files.parse(pack((form % token).encode() + no_text))
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16", "utf-32"])
+@pytest.mark.parametrize("name", ["EDN", "JSON"])
+@pytest.mark.plain
+def test_a_history_on_one_line_is_read_wherever_a_block_ends(
+    small: None, monkeypatch: pytest.MonkeyPatch, name: str, encoding: str
+) -> None:
+    rows = [FORMATS[name].strip() % '"a 🔑 \\" b"'] * 40
+    for block_bytes in range(100, 130):
+        monkeypatch.setattr(files, "BLOCK_BYTES", block_bytes)
+        assert len(files.parse(f"[{','.join(rows)}]".encode(encoding)).events) == 40
 
 
 def test_a_quote_in_an_edn_comment_or_character_literal_does_not_open_a_string(small: None) -> None:
