@@ -106,6 +106,7 @@ def up(view: View, run_dir: RunDir, detach: bool, force: bool, setup_name: str |
     began = linux.process_began()  # Times are reported as the user sees them, including the interpreter's start.
     setup = setup_file.read(setup_name)
     asked = {**setup.options, **_given(options)}
+    click.get_current_context().with_resource(startup.one_up_at_a_time(run_dir))
     run_dir.forget_failed_start()
     if "nodes" in asked and not force and run_dir.load() is None:
         startup.check_room(asked["nodes"])

@@ -8,8 +8,9 @@ import shutil
 import signal
 import subprocess
 import time
-from collections.abc import Sequence
-from contextlib import ExitStack, closing
+import zlib
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager, nullcontext
 from dataclasses import dataclass, replace
 
 from dkv.notation import counted
@@ -70,6 +71,8 @@ NO_SPACE = "NO_SPACE"
 
 Nodes mark this error as retryable. While a cluster starts it is treated as permanent, because waiting frees no space.
 """
+OTHER_UP_S = 20.0
+"""How long ``up`` waits for another ``up`` that has no supervisor. After that, the other one is taken for suspended."""
 PROBE_KEY = "dkv-harness/up"
 SUPERVISOR_LOG_LINES = 20
 STOP_SLACK_S = 5.0
@@ -118,11 +121,7 @@ def prepare(run_dir: RunDir, spec: ClusterSpec, places: Places = lambda _: roste
     a new cluster a gossip key, and cannot be switched on later. ``tls`` and ``tokens`` can be switched on later, and
     then stay on.
     """
-    if (pid := run_dir.supervisor_pid()) is not None:
-        raise Refused(
-            f"a cluster is running in {run_dir.path} (supervisor {pid}): `dkv-harness status` shows it, "
-            "`dkv-harness down` stops it"
-        )
+    _refuse_if_running(run_dir)
     known = run_dir.load()
     if known is not None:
         _check_same(run_dir, known, spec.nodes, spec.encrypted)
@@ -140,6 +139,30 @@ def prepare(run_dir: RunDir, spec: ClusterSpec, places: Places = lambda _: roste
         run_dir.save(made)
         undo.pop_all()
     return PreparedCluster(made, known is not None, held)
+
+
+@contextmanager
+def one_up_at_a_time(run_dir: RunDir) -> Iterator[None]:
+    """Wait until no other ``up`` works in the directory, and make others wait during the block.
+
+    Raises Refused once the other one's cluster runs. The directory's own lock cannot do this, because the roster is
+    written and the ports are reserved before there is a supervisor to hold that lock.
+    """
+    name = f"up/{zlib.crc32(bytes(run_dir.path))}"
+    deadline = AwakeDeadline(OTHER_UP_S)
+    while (claim := ports.claim(name)) is None and not deadline.is_over:
+        _refuse_if_running(run_dir)
+        time.sleep(ATTEMPT_PAUSE_S)
+    with claim or nullcontext():
+        yield
+
+
+def _refuse_if_running(run_dir: RunDir) -> None:
+    if (pid := run_dir.supervisor_pid()) is not None:
+        raise Refused(
+            f"a cluster is running in {run_dir.path} (supervisor {pid}), so nothing was started: `dkv-harness status` "
+            "shows it, `dkv-harness down` stops it"
+        )
 
 
 def _check_same(run_dir: RunDir, known: Roster, count: int | None, encrypted: bool) -> None:

@@ -1,8 +1,14 @@
 """How many nodes a machine is given, and what becomes of answers to the first write."""
 
+from pathlib import Path
+from unittest.mock import Mock
+
 import pytest
+from click.testing import CliRunner
+from dkv_harness.cli.main import verbs
 from dkv_harness.cluster import startup
 from dkv_harness.cluster.access.exchange import Reply
+from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.errors import Refused
 
 GIB = 1 << 30
@@ -52,3 +58,20 @@ def test_startup_fails_only_if_the_cluster_keeps_refusing_the_first_write(
             refusals.hear(*answers[-1])
     else:
         refusals.hear(*answers[-1])
+
+
+def test_a_second_up_waits_until_the_first_ones_cluster_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(startup, "OTHER_UP_S", 3600)
+    monkeypatch.setattr(RunDir, "supervisor_pid", Mock(side_effect=[None, None, 77]))
+    with startup.one_up_at_a_time(RunDir(tmp_path)):
+        refused = CliRunner().invoke(verbs, ["--dir", str(tmp_path), "up", "--detach"])
+        assert "(supervisor 77), so nothing was started" in refused.output
+        assert list(tmp_path.iterdir()) == []
+        with startup.one_up_at_a_time(RunDir(tmp_path / "another")):
+            pass
+
+
+def test_up_does_not_wait_for_ever_for_one_that_is_suspended(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(startup, "OTHER_UP_S", 0)
+    with startup.one_up_at_a_time(RunDir(tmp_path)), startup.one_up_at_a_time(RunDir(tmp_path)):
+        pass

@@ -216,8 +216,8 @@ def is_free(port: int) -> bool:
 def claim(name: int | str) -> Holder | None:
     """Take a lock that marks a port range or a node's ports as used, so that other clusters avoid them.
 
-    ``name`` is the range's offset, or identifies the node. The lock lasts as long as the returned object is open.
-    Return None if the lock is already taken.
+    ``name`` is the range's offset, or identifies the node. ``up`` claims its run directory in the same way. The lock
+    lasts as long as the returned object is open. Return None if the lock is already taken.
     """
     try:
         return linux.bind_abstract(f"dkv-harness/ports/{name}")
