@@ -3,6 +3,7 @@
 import errno
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
 from dkv.errors import VerbExit
 from dkv_harness.runtime.masking import masked
@@ -64,10 +65,14 @@ def in_words() -> Iterator[None]:
         raise Refused(explained(error)) from error
 
 
-def explained(error: OSError) -> str:
-    """Describe an OSError: which file it is about, and what is wrong."""
+def explained(error: OSError, folder: Path | None = None) -> str:
+    """Describe an OSError: which file it is about, and what is wrong.
+
+    The error of a failed write names no file. The message then names ``folder``, if that is given.
+    """
     what = _MEANINGS.get(error.errno or 0, error.strerror or str(error) or type(error).__name__)
-    return f"{error.filename}: {what}" if error.filename else f"a file could not be written or read: {what}"
+    place = error.filename or folder
+    return f"{place}: {what}" if place else f"a file could not be written or read: {what}"
 
 
 class NodeDied(Refused):

@@ -13,6 +13,7 @@ import threading
 import time
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import closing, suppress
+lazy import shutil
 
 from dkv.slots import HOME
 from dkv_harness.cluster.access import observe, removed_nodes, security, services
@@ -53,6 +54,8 @@ STARTING_SURVEY_S = 0.5
 
 Polling at the shorter interval ``POLL_S`` would add about 25 % to the cost of starting the node.
 """
+DISK_RESERVE_BYTES = 64 << 20
+"""The most free space that a node demands of its disk before it is ready."""
 READY_S = 60.0
 """The timeout for a started node to become ready. It restarts whenever the node makes progress in catching up.
 
@@ -319,9 +322,14 @@ class Cluster:
         self.operator.ports.restore_links(names, READY_S)
         what = f"{', '.join(names)} to be ready"
         deadline = CatchUpDeadline(READY_S)
-        survey = self.wait_until(
-            lambda now: not quorum_runs(now) or _soon_ready(now, names, self.credentials), deadline, what, names
-        )
+
+        def is_decided(now: Survey) -> bool:
+            if not quorum_runs(now) or _soon_ready(now, names, self.credentials):
+                return True
+            self._raise_if_disk_full(now, names)
+            return False
+
+        survey = self.wait_until(is_decided, deadline, what, names)
         self.raise_if_dead(survey, names)
         if not quorum_runs(survey):
             damaged = "".join(
@@ -337,6 +345,15 @@ class Cluster:
         warnings = self.operator.ports.restore_links(names, FAULT_S)
         started = [f"started {name} (pid {survey.member(name).pid}), ready after {elapsed_s:.1f} s" for name in names]
         return started + warnings
+
+    def _raise_if_disk_full(self, survey: Survey, names: Sequence[str]) -> None:
+        """Raise Undecided if a node is not ready because the real disk is full. An injected fault may still end."""
+        full = [name for name, trouble in survey.troubles if name in names and trouble.check == "disk"]
+        if full and shutil.disk_usage(self.run_dir.path).free < DISK_RESERVE_BYTES:
+            raise Undecided(
+                f"{', '.join(full)} started, but cannot take writes, because the disk of {self.run_dir.path} is full. "
+                "The data are intact. Free some space, and the nodes become ready by themselves"
+            )
 
     def wait_ready(self, names: Sequence[str]) -> None:
         """Wait until ``/readyz`` succeeds on these nodes. Raises as ``wait`` does.

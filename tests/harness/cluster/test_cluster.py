@@ -1,9 +1,12 @@
 """Whoever names the leader in the middle of an election means the one who comes out of it."""
 
 import random
+from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
+import msgspec
 import pytest
 from dkv_harness.cluster import operator
 from dkv_harness.cluster.access.links import Broken, both_ways
@@ -11,6 +14,7 @@ from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.verbs import membership
 from dkv_harness.errors import NodeDied, Refused, Undecided
+from dkv_harness.survey.status import Trouble
 from dkv_harness.survey.survey import State, Survey
 
 from tests.harness.survey.members import ELECTING, WHOLE, member
@@ -89,6 +93,19 @@ def test_the_start_command_reports_a_missing_majority_instead_of_waiting_for_the
     with pytest.raises(Undecided, match="until a majority of the voters is running"):
         Scripted(LOST).start_named(["n2"])
     assert asked == [["n2"]]
+
+
+@pytest.mark.parametrize(("free_bytes", "told"), [(0, "the disk of .* is full"), (1 << 30, "timed out")])
+def test_the_start_command_reports_a_full_disk_at_once_unless_it_is_an_injected_fault(
+    asked: list[Any], monkeypatch: pytest.MonkeyPatch, free_bytes: int, told: str
+) -> None:
+    monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=free_bytes))
+    monkeypatch.setattr("dkv_harness.cluster.cluster._soon_ready", lambda *_: False)
+    monkeypatch.setattr("dkv_harness.cluster.cluster.READY_S", 0)
+    *others, last = WHOLE.members
+    status = msgspec.structs.replace(last.status, troubles=(Trouble("disk_full", "its disk is full", "disk"),))
+    with pytest.raises(Undecided, match=told):
+        Scripted(Survey((*others, replace(last, status=status)))).start_named([last.name])
 
 
 def test_the_start_command_reports_a_nodes_exit_rather_than_the_resulting_loss_of_majority(

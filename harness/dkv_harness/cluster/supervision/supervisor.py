@@ -17,6 +17,7 @@ import signal
 import sys
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -182,8 +183,10 @@ class Supervisor:
             return {"ok": False, "error": f"the supervisor does not support the request {verb!r}"}
         try:
             return {"ok": True, **await self._verbs[verb](request)}
-        except (HarnessError, OSError) as error:
+        except HarnessError as error:
             return {"ok": False, "error": str(error)}
+        except OSError as error:
+            return {"ok": False, "error": explained(error, self._run_dir.path)}
 
     async def _state(self, _: Request) -> Request:
         return {
@@ -344,8 +347,12 @@ class Supervisor:
         place = roster.Place(request.get("host", ports.HOST), tuple(request.get("entry", ())))
         held = ports.take([self._roster.next_number], self._roster.offset, ours=True)
         grown, node = roster.with_new_node(self._roster, held.offset, place)
+        try:
+            self._save(grown)
+        except OSError as error:
+            held.close()
+            raise Refused(f"no node was added: {explained(error, self._run_dir.path)}") from error
         self._held[node.name] = held
-        self._save(grown)
         self._children[node.name] = self._child(node.name)
         self._launch(self._children[node.name])
         return {"name": node.name}
@@ -483,7 +490,8 @@ def _forget_signal(child: Child, pid: int | None) -> None:
 
 
 def _log(event: str, **fields: object) -> None:
-    print(json.dumps({"ts": round(time.time(), 3), "event": event, **fields}), file=sys.stderr, flush=True)
+    with suppress(OSError):  # A full disk must not fail the request that is logged.
+        print(json.dumps({"ts": round(time.time(), 3), "event": event, **fields}), file=sys.stderr, flush=True)
 
 
 def _log_ended(child: Child) -> None:

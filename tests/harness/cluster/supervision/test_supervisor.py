@@ -1,11 +1,13 @@
 """The command lines with which the supervisor starts nodes, and the supervisor's end."""
 
+import errno
 import json
 import subprocess
 import sys
 from dataclasses import replace
 from itertools import pairwise
 from pathlib import Path
+from unittest.mock import Mock
 
 import psutil
 import pytest
@@ -105,3 +107,14 @@ async def test_adding_and_dropping_nodes_leaks_no_file_descriptors(
     for _ in range(10):
         await supervisor._drop(await supervisor._add({}))
     assert psutil.Process().num_fds() <= before
+
+
+@pytest.mark.asyncio
+async def test_adding_a_node_on_a_full_disk_names_the_folder_and_keeps_no_ports(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(RunDir, "save", Mock(side_effect=OSError(errno.ENOSPC, "No space left on device")))
+    supervisor = Supervisor(RunDir(tmp_path), THREE, str(tmp_path), -1, None, "")
+    reply = await supervisor._answer("add", {})
+    assert reply["error"] == f"no node was added: {RunDir(tmp_path).path}: no space is left on that disk"
+    assert not supervisor._held
