@@ -203,7 +203,8 @@ def test_a_refusal_and_all_warnings_are_shown_whole_and_do_not_shrink_a_fleets_c
     section = page.section(timeline, rows_at(110))
     assert chart.BY_NAME in section
     warnings = page.banner("Warning", ["a long warning " * 12] * 4, page.AMBER)
-    url = refreshing_page(tmp_path, page.refusal("a long reason " * 40, warnings + section))
+    title_only = page.banner("PASSED", [], page.GREEN)
+    url = refreshing_page(tmp_path, page.refusal("a long reason " * 40, warnings + title_only + section))
     measure = """(() => {
       const hidden = [...document.querySelectorAll('.banner')].map(each => each.scrollHeight - each.clientHeight);
       const scale = document.querySelector('#dkv-timeline svg').getScreenCTM().a;
@@ -217,7 +218,7 @@ def test_a_refusal_and_all_warnings_are_shown_whole_and_do_not_shrink_a_fleets_c
             return await tab.evaluate(measure)
 
     hidden, scale = asyncio.run(measured())
-    assert hidden == [0, 0]
+    assert hidden == [0, 0, 0]
     assert scale * WIDTH > 950, "the chart is as wide as the page"
 
 
