@@ -26,16 +26,16 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           submodules: true
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
           python-version: "3.15"
       - run: pip install "${DKV}[load]"
       - name: Restore the earlier runs
         id: restore
-        uses: actions/cache/restore@v5
+        uses: actions/cache/restore@v6
         with:
           path: history
           key: load-${{ github.run_id }}-${{ github.run_attempt }}
@@ -105,14 +105,14 @@ jobs:
         run: if [ -f old-runs.txt ]; then xargs -r rm -r < old-runs.txt; fi
       - name: Keep the runs
         if: ${{ !cancelled() && steps.test.outcome != 'skipped' }}
-        uses: actions/cache/save@v5
+        uses: actions/cache/save@v6
         with:
           path: history
           key: load-${{ github.run_id }}-${{ github.run_attempt }}
       # A save that fails is only a warning too, and each night would then be a first baseline.
       - name: Check that the runs were kept
         if: ${{ !cancelled() && steps.test.outcome != 'skipped' }}
-        uses: actions/cache/restore@v5
+        uses: actions/cache/restore@v6
         with:
           path: history
           key: load-${{ github.run_id }}-${{ github.run_attempt }}
