@@ -54,6 +54,7 @@ BROAD_EXCEPT = {
     "harness/dkv_harness/exits.py": "becomes trouble with the testbed, for the same reason",
     "harness/dkv_harness/load/patches/raised.py": "fails the load test as dkv's defect, and not as the locustfile's",
     "dkv/runtime/daemon_thread.py": "a thread hands its error to whoever waits for its request",
+    "harness/dkv_harness/workloads/owners/scripts/calling_thread.py": "the same, for a call of a blocking client",
 }
 """File → why it may catch everything."""
 

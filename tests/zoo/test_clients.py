@@ -24,14 +24,13 @@ from dkv_harness.workloads.owners.scripts import clients
 from dkv_harness.workloads.owners.scripts.script import Script
 from dkv_harness.workloads.owners.service import patience
 from dkv_harness.workloads.owners.service import script as service_script
-from dkv_harness.workloads.owners.service.script import Service, Stage
+from dkv_harness.workloads.owners.service.script import Service, Stage, serve
 from dkv_harness.workloads.owners.session import Session, Shared
 
 from dkv.client import AsyncClient, Client
 from dkv.client.mirrors import followers
 from dkv.client.watches import watching
 from tests.zoo.clients import BREAKS, CLIENTS
-from tests.zoo.reply_trials import TRIALS
 
 TRIES = 5
 HISTORY_CHANGES = 300
@@ -72,6 +71,9 @@ SCRIPTS = {
     "cache-is-not-read": phases(OUTAGE, kind=Client),
     "mirror-without-trouble": phases(OUTAGE),
     "mirror-keeps-trouble": phases(OUTAGE, Service.recover, kind=Client),
+    "campaign-drops-label": phases(Service.release_without_fault),
+    "release-is-not-sent": partial(serve, Stage(AsyncClient, bool, bool, HISTORY_CHANGES, Counter())),
+    "key-is-not-deleted": phases(Service.unregister, kind=Client),
     "on-lost-waits-for-the-cluster": phases(OUTAGE, kind=Client),
     "loss-is-not-raised": phases(OUTAGE),
     "release-counts-as-loss": phases(hold_and_release, kind=Client),
@@ -101,9 +103,9 @@ async def violations(system, steps, prefix):
     return found
 
 
-def test_each_promise_about_the_clients_has_a_mutant_and_each_mutant_a_script_or_a_trial():
+def test_each_promise_about_the_clients_has_a_mutant_and_each_mutant_a_script():
     assert set(BREAKS.values()) == {*ServicePromise, *CLIENT_PROMISES}
-    assert set(CLIENTS) - {*SCRIPTS, *TRIALS} == {"never-renews"}
+    assert set(CLIENTS) - set(SCRIPTS) == {"never-renews"}
 
 
 @pytest.fixture(scope="module")

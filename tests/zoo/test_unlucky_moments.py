@@ -17,6 +17,8 @@ import pytest
 from dkv_harness.faults.plan.drawing import draw
 from dkv_harness.faults.plan.plan import with_trial
 from dkv_harness.history.records import Validity
+from dkv_harness.workloads.owners.model.promises import CallPromise
+from dkv_harness.workloads.owners.replies import bench
 from dkv_harness.workloads.owners.replies.workload import Replies
 from dkv_harness.workloads.side_client import RunContext
 
@@ -44,6 +46,7 @@ async def check_of(system, trial):
     async with asyncio.TaskGroup() as group:
         context = RunContext(group, AsyncExitStack(), (), print)
         await replies.run(context)
+        await replies.after_load(context)
         await replies.after_reads(context)
         await replies.stop()
     return replies.check()
@@ -60,8 +63,10 @@ def system(dkv_cluster_factory):
 @pytest.mark.slow
 @pytest.mark.breaks_connections
 @pytest.mark.parametrize("name", TRIALS)
-def test_a_trial_finds_its_mutant(name, system):
+def test_a_trial_finds_its_mutant(name, system, monkeypatch):
     trial, promise = TRIALS[name]
+    if promise is CallPromise.TIMEOUT:
+        monkeypatch.setattr(bench, "HUNG_S", 0.3)
     with MUTANTS[name].applied():
         for _ in range(TRIES):
             check = asyncio.run(check_of(system, trial))
@@ -76,4 +81,5 @@ def test_a_trial_finds_its_mutant(name, system):
 @pytest.mark.slow
 def test_a_run_whose_trials_are_all_inconclusive_is_undecided(system):
     check = asyncio.run(check_of(system, "Client/set/99/cut"))
-    assert (check.validity, check.detail) == (Validity.UNKNOWN, {"planned": 1, "tried": 1, "conclusive": 0})
+    assert check.validity is Validity.UNKNOWN
+    assert check.detail == {"planned": 1, "tried": 1, "conclusive": 0, "cancelled": 0}

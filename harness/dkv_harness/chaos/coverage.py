@@ -44,7 +44,7 @@ class Covered(msgspec.Struct, frozen=True, kw_only=True):
     inconclusive: dict[str, int] = {}
     """The scripts, watches and requests that ended without a verdict, by the reason or the error's code."""
     trials: dict[str, int] = {}
-    """The trials of the workload ``replies``: how many were ``planned``, ``tried`` and ``conclusive``."""
+    """The trials of ``replies``: how many were ``planned``, ``tried``, ``conclusive`` and ``cancelled``."""
     episodes: dict[str, int] = {}
     """Counts for the fault episodes (``chaos --episodes``): how many steps ran, and how many of their checks passed."""
     interrupted: dict[str, int] = {}

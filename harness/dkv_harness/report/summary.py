@@ -26,7 +26,11 @@ Ten reruns have a 94 % chance of reproducing a violation that occurs in one run 
 """
 STEPS = "last_steps"
 """A key in a verdict's statistics. Its value lists, as lines of text, the steps of the run's last fault episode."""
-TOLD_ABOVE = frozenset({"ok", "fail", "info", "operations_per_s", "succeeded_per_s", "latency_ms", "faults", STEPS})
+PROGRAMS = "programs"
+"""A key in a verdict's statistics. Its value has the counts of the trials of each program of ``replies``."""
+TOLD_ABOVE = frozenset(
+    {"ok", "fail", "info", "operations_per_s", "succeeded_per_s", "latency_ms", "faults", STEPS, PROGRAMS}
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +50,7 @@ def facts(recording: Recording) -> tuple[tuple[str, str], ...]:
     pairs: list[tuple[str, Any]] = [
         ("history", manifest.get("history")),
         ("system", manifest.get("system") or header.system),
-        ("workload", header.workload),
+        ("workload", _workloads(recording)),
         ("nodes", (len(nodes) if isinstance(nodes, list | tuple) else nodes) or None),
         ("seed", manifest.get("seed", header.seed)),
         ("network", manifest.get("network")),
@@ -57,6 +61,22 @@ def facts(recording: Recording) -> tuple[tuple[str, str], ...]:
         ("time", f"{recording.duration_s:.1f} s"),
     ]
     return tuple((name, str(value)) for name, value in pairs if value not in (None, ""))
+
+
+def _workloads(recording: Recording) -> str:
+    """Name the workloads of a chaos run. A history's header names only the model that judges it."""
+    covered = recording.verdict.statistics.get("covered")
+    names = covered.get("workloads") if isinstance(covered, Mapping) else None
+    return ", ".join(names) if isinstance(names, Mapping) and names else recording.header.workload
+
+
+def programs(verdict: Verdict) -> list[tuple[str, ...]]:
+    """Return the table of the programs of ``replies``, beginning with its head. Any other run has no rows."""
+    rows: list[tuple[str, ...]] = [
+        (name, "{tried} of {planned}".format_map(counts), str(counts["conclusive"]), str(counts["cancelled"]))
+        for name, counts in verdict.statistics.get(PROGRAMS, {}).items()
+    ]
+    return [("program", "trials tried", "conclusive", "cancelled"), *rows] if rows else []
 
 
 def command(recording: Recording) -> str:

@@ -5,6 +5,7 @@ lists all of them.
 """
 
 import asyncio
+import math
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
@@ -25,6 +26,8 @@ class RunContext:
     """The history, which grows during the run."""
     announce: Callable[[str], None]
     """Shows the user what the run is waiting for."""
+    left_s: Callable[[], float] = lambda: math.inf
+    """Returns the time until the run is given up, as at the end of a budget."""
 
 
 @dataclass(frozen=True)
@@ -37,13 +40,15 @@ class Exercised:
     states: Mapping[str, int] = field(default_factory=dict)
     inconclusive: Mapping[str, int] = field(default_factory=dict)
     trials: Mapping[str, int] = field(default_factory=dict)
+    programs: Mapping[str, Mapping[str, int]] = field(default_factory=dict)
+    """The counts of ``trials`` for each program of the workload ``replies``."""
 
 
 class SideClient:
     """The hooks of an extra workload in a chaos run, in the order in which they are called. Each does nothing by
     default.
 
-    A run that stops at a violation skips ``after_reads``, ``finish`` and ``assumptions``.
+    A run that stops at a violation skips ``after_load``, ``after_reads``, ``finish`` and ``assumptions``.
     """
 
     async def prepare(self, context: RunContext) -> None:
@@ -55,6 +60,9 @@ class SideClient:
     def online_checks(self) -> Sequence[Check]:
         """Return the checks whose violation stops the run. It is called several times per second."""
         return ()
+
+    async def after_load(self, context: RunContext) -> None:
+        """Called when the load has ended, before the cluster must show that it recovers."""
 
     async def after_reads(self, context: RunContext) -> None:
         """Called when the healed cluster has served all final reads, before the nodes are compared."""

@@ -51,6 +51,7 @@ def test_sound_clients_pass_as_services_with_a_short_history(tmp_path: Path) -> 
     for kind in ("Client", "AsyncClient"):
         assert covered["promises"][f"{ServicePromise.MIRROR_STATES} ({kind})"] > 0
         assert covered["inconclusive"] or covered["promises"][f"{ServicePromise.KEY_RECOVERS} ({kind})"] > 0
+        assert {f"{promise} ({kind})" for promise in ServicePromise} <= covered["promises"].keys()
 
 
 def test_a_healthy_node_and_its_backup_pass_the_checks_of_all_guarantees(tmp_path: Path) -> None:

@@ -20,12 +20,10 @@ from dkv_harness.systems.supervised.dkv import DkvSystem
 from dkv_harness.workloads.owners.caller import Caller
 from dkv_harness.workloads.owners.model.promises import Broken, Tally
 from dkv_harness.workloads.owners.pace import Pace
-from dkv_harness.workloads.owners.scripts.either_client import EitherClient
+from dkv_harness.workloads.owners.scripts.either_client import CLIENT_TIMEOUT_S, EitherClient
 from dkv_harness.workloads.owners.scripts.script import PROXIED, Cast, Inconclusive
 from dkv_harness.workloads.owners.session import Session, Shared
 from dkv_harness.workloads.side_client import SideClient
-
-CLIENT_TIMEOUT_S = 3.0
 
 
 class Scripted(SideClient):

@@ -8,9 +8,10 @@ from dataclasses import dataclass, field
 from urllib.parse import unquote
 
 from dkv.client.requests.protocol import Request
+from dkv_harness.workloads.client_defects import leaves
 from dkv_harness.workloads.owners.caller import TIMEOUT_S, Caller
 from dkv_harness.workloads.owners.model.notes import Note, shown
-from dkv_harness.workloads.owners.model.promises import Broken, Promise, Tally
+from dkv_harness.workloads.owners.model.promises import Broken, Promise, Tally, judging_errors
 from dkv_harness.workloads.owners.pace import Pace
 from dkv_harness.workloads.owners.wire import Response
 from dkv_harness.workloads.unexpected import REJECTIONS, is_unexpected
@@ -102,10 +103,11 @@ class Session:
     def reporting(self) -> Iterator[None]:
         """Catch a ``Broken`` exception (a violated guarantee) from the block, and report it as a violation."""
         try:
-            yield
+            with judging_errors():
+                yield
         except* Broken as group:
-            broken = group.exceptions[0]
-            assert isinstance(broken, Broken), "a session has nested its task groups"
+            broken = next(leaves(group))
+            assert isinstance(broken, Broken), "the group has only violations"
             key = broken.key or self.key_in(str(broken))
             self.shared.report(broken, key, shown(self.notes, broken.evidence, key, self.prefix))
 

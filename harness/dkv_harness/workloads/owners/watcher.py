@@ -14,7 +14,7 @@ from dkv.client import AsyncClient, BadRequest, DkvError
 from dkv.client.watches.watch_aio import AsyncWatch
 from dkv_harness.workloads.owners.model.notes import Note
 from dkv_harness.workloads.owners.model.operations import Change
-from dkv_harness.workloads.owners.model.promises import Broken, Promise
+from dkv_harness.workloads.owners.model.promises import Broken, Promise, judged_event
 from dkv_harness.workloads.owners.model.timeline import Timeline
 from dkv_harness.workloads.owners.model.watches import Mirror
 from dkv_harness.workloads.owners.session import Session
@@ -150,7 +150,7 @@ class Watcher:
         return self._events.token
 
     async def _take_event(self) -> Change:
-        event = await anext(self._events)
+        event = judged_event(Promise.WATCHES, await anext(self._events, None))
         self.heard_s = self._session.shared.clock()
         change = Change(event.kind, event.key, event.val, event.revision)
         self._timeline.when_settled(partial(self._judge, change, self.heard_s))

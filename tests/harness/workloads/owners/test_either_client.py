@@ -6,6 +6,7 @@ import threading
 from contextlib import contextmanager, nullcontext
 
 import pytest
+from dkv_harness.workloads.owners.scripts import either_client
 from dkv_harness.workloads.owners.scripts.either_client import EitherClient
 
 from dkv.client import Client, DkvError, LockLost, Retry
@@ -79,3 +80,30 @@ async def test_cancelling_a_script_ends_its_blocking_wait_for_a_lock():
         await asyncio.wait([script])
         assert script.cancelled()
         await client.close()
+
+
+@pytest.mark.asyncio
+@pytest.mark.timeout(60)
+async def test_a_blocking_call_that_never_returns_keeps_neither_its_script_nor_python_from_ending(monkeypatch):
+    monkeypatch.setattr(either_client, "LEAVE_S", 0.01)
+    loop = asyncio.get_running_loop()
+    stuck, may_return = loop.create_future(), threading.Event()
+    client = EitherClient(Client("127.0.0.1:1"))
+
+    @contextmanager
+    def hanging():
+        loop.call_soon_threadsafe(stuck.set_result, threading.current_thread())
+        may_return.wait(60)
+        yield
+
+    async def hold():
+        async with client.entered(hanging()):
+            pass
+
+    script = asyncio.create_task(hold())
+    assert (await stuck).daemon
+    script.cancel()
+    await asyncio.wait([script])
+    assert script.cancelled()
+    may_return.set()
+    await client.close()

@@ -12,6 +12,7 @@ from dkv_harness.workloads.owners.reader import Reader
 from dkv_harness.workloads.owners.watcher import Watcher
 from dkv_harness.workloads.owners.wire import Response, request
 
+from dkv.client import WatchEvent
 from tests.harness.workloads.owners.sessions import session_with
 
 WRITE = Note(0, 1, f'n1 POST / {"x" * 400} "own/k" {"x" * 400}', "y" * 400, "id")
@@ -57,7 +58,7 @@ async def test_a_violation_found_long_after_a_scan_still_shows_all_pages_of_the_
 async def test_the_report_of_a_wrong_watch_event_shows_where_the_watch_started():
     session = session_with(lambda _: Response(200, {"items": [], "next": None, "token": "cursor"}))
     events = MagicMock(aclose=AsyncMock())
-    events.__anext__ = AsyncMock(return_value=Mock(kind="expire", key="own/k", val=None, revision=9))
+    events.__anext__ = AsyncMock(return_value=Mock(WatchEvent, kind="expire", key="own/k", val=None, revision=9))
     client = Mock(watch=Mock(return_value=events))
     watcher = Watcher(session, Timeline(session.shared.tally), client, "own/", "late", is_key=False)
     await watcher.open(by_scan=True)

@@ -15,13 +15,23 @@ from dkv_harness.cluster.applications.links import Links
 from dkv_harness.cluster.applications.translation import ReplyPart
 from dkv_harness.cluster.definitions.application_faults import CUT, LOSE_REPLIES
 from dkv_harness.runtime.terminal import shortened
+from dkv_harness.workloads.client_defects import leaves
 from dkv_harness.workloads.owners.model.notes import SHOWN_CHARS_MAX, Note
-from dkv_harness.workloads.owners.model.promises import AnyPromise, Broken, Promise, ServicePromise, Tally
+from dkv_harness.workloads.owners.model.promises import (
+    AnyPromise,
+    Broken,
+    CallPromise,
+    Promise,
+    ServicePromise,
+    Tally,
+    judge_result,
+    judging_errors,
+)
+from dkv_harness.workloads.owners.replies import judges
 from dkv_harness.workloads.owners.replies.pulse import Pulse
 from dkv_harness.workloads.owners.replies.trials import CLIENTS, Fate, Trial
-from dkv_harness.workloads.owners.scripted import CLIENT_TIMEOUT_S
-from dkv_harness.workloads.owners.scripts.either_client import EitherClient
-from dkv_harness.workloads.owners.scripts.script import PROXIED, Cast, Inconclusive, Script
+from dkv_harness.workloads.owners.scripts.either_client import CLIENT_TIMEOUT_S, EitherClient, OpenCall
+from dkv_harness.workloads.owners.scripts.script import PROXIED, Cast, Script
 from dkv_harness.workloads.owners.service.patience import expect_soon
 from dkv_harness.workloads.owners.session import Session
 
@@ -33,7 +43,11 @@ SETTLE_S = 0.3
 """How long a program without a TTL goes on after the repair, so that late requests can take effect."""
 ROUND_S = 0.25
 TRIAL_S_MAX = 60.0
-"""A trial that lasts this long is inconclusive. One overdue promise can be found in that time."""
+"""A trial that lasts this long is cancelled. One overdue promise can be found in that time."""
+LATE_S = 1.5
+"""A call that is this overdue when its trial is cancelled may have hung. The manual allows a wait 1 s more."""
+HUNG_S = 10.0
+"""A call that is this overdue is a violation, if the testbed's process has run fast for all that time."""
 NEVER_CAME = "fewer replies than in the clean trial"
 
 _LINK_FAULTS = {Fate.LATE: CUT, Fate.LOST: LOSE_REPLIES}
@@ -68,7 +82,8 @@ class Findings(Tally):
 class Bench(Script):
     """The script of one trial. ``client`` has the failing links, and ``rival`` healthy ones.
 
-    ``has_had_faults`` returns whether a fault of the nodes may have begun in this run.
+    ``has_had_faults`` returns whether a fault of the nodes may have begun in this run. ``run`` sets ``is_cancelled``,
+    and ``late_call`` if a call was then past its timeout.
     """
 
     client: EitherClient
@@ -87,19 +102,23 @@ class Bench(Script):
         self.replies = 0
         self.first_reply = asyncio.Event()
         """Set when a node has answered the client's first request, even in vain, or when its first call has ended."""
+        self.is_cancelled = False
+        self.late_call = ""
         self._is_counting = True
         self._is_failing = False
         self._repair: asyncio.TimerHandle | None = None
         self._repaired_s = -math.inf
 
-    async def run(self) -> None:
-        """Run the program. Its violation, or why it was inconclusive, is then in ``findings``."""
+    async def run(self, ended: asyncio.Event) -> None:
+        """Run the program, until ``ended`` at most. Its violation, or why it was inconclusive, is in ``findings``."""
         try:
-            with self.trying():
-                await self._run_program()
+            with judging_errors(), self.trying():
+                await self._run_program(ended)
         except* Broken as group:
-            self.findings.keep(_first(group))
-        if not self.findings.inconclusive and self.replies < self.trial.reply:
+            broken = next(leaves(group))
+            assert isinstance(broken, Broken), "the group has only violations"
+            self.findings.keep(broken)
+        if not (self.findings.inconclusive or self.is_cancelled) and self.replies < self.trial.reply:
             self.findings.inconclusive[NEVER_CAME] += 1
 
     # The fault
@@ -141,6 +160,7 @@ class Bench(Script):
         sent_s = self.clock()
         result = await method(*arguments, **options)
         self.session.note(sent_s, f"the rival's {method.__name__}{arguments}", repr(result))
+        judge_result(method.__name__, result)
         return result
 
     def note(self, what: str, happens: str) -> None:
@@ -165,17 +185,42 @@ class Bench(Script):
             return not self.has_had_faults()
         return False
 
-    async def _run_program(self) -> None:
+    async def _run_program(self, ended: asyncio.Event) -> None:
         proxied = self.cast.proxied(CLIENTS[self.trial.client], self.shared.caller.node())
         try:
-            async with proxied as (self.client, self._links), asyncio.timeout(TRIAL_S_MAX):
+            async with proxied as (self.client, self._links), asyncio.TaskGroup() as group:
                 self._links.tap.listener = self._on_reply
-                await self.trial.program.run(self)
-        except TimeoutError:
-            raise Inconclusive from None
+                await self._supervise(group.create_task(self.trial.program.run(self)), ended)
         finally:
             if self._repair is not None:
                 self._repair.cancel()
+
+    async def _supervise(self, program: asyncio.Task[None], ended: asyncio.Event) -> None:
+        """Judge the client's open calls until the ``program`` is done, and cancel it when its time is over."""
+        end_s = self.clock() + TRIAL_S_MAX
+        while not (ended.is_set() or self.clock() >= end_s):
+            await asyncio.wait([program], timeout=ROUND_S)
+            if program.done():
+                return
+            if self.pulse.is_steady_since(self.clock() - HUNG_S) and (call := self._overdue_by(HUNG_S)):
+                self.note(call.what, "has not returned")
+                sentence = f"{call.what} was still open {HUNG_S:g} s after its timeout and the repair of its links"
+                raise Broken(CallPromise.TIMEOUT, sentence)
+        self.is_cancelled = True
+        if call := self._overdue_by(LATE_S):
+            self.late_call = call.what
+        self.rely_on_time(-math.inf)  # Its tasks end one by one, so what the last ones see proves nothing.
+        self.stop_counting()
+        self._end_fault()  # Its blocks are then left without a wait for a timeout.
+        program.cancel()
+
+    def _overdue_by(self, least_s: float) -> OpenCall | None:
+        now_s = asyncio.get_running_loop().time()
+        repaired_s = now_s + self._repaired_s - self.clock()
+        for call in self.client.open_calls:
+            if judges.overdue_s(call, now_s, repaired_s, has_had_faults=self.has_had_faults()) >= least_s:
+                return call
+        return None
 
     def _on_reply(self, reply: ReplyPart) -> bool:
         if reply.request.target.startswith(_BACKGROUND):
@@ -205,13 +250,6 @@ class Bench(Script):
 
     def _left_s(self, after_s: float) -> float:
         return max(0.0, self._repaired_s + after_s - self.clock())
-
-
-def _first(error: BaseException) -> Broken:
-    while isinstance(error, BaseExceptionGroup):
-        error = error.exceptions[0]
-    assert isinstance(error, Broken), "the group has only violations"
-    return error
 
 
 def _content(reply: ReplyPart) -> str:

@@ -21,7 +21,8 @@ async def watch(bench: Bench) -> None:
 
     async def keep_listening() -> None:
         try:
-            while (event := await bench.client.next_event(events)) is not None:
+            while True:
+                event = await bench.client.next_event(events)
                 heard.hear(event.key, event.val)
         except DkvError as error:
             bench.expect_that(ServicePromise.WATCH_CATCHES_UP, not is_outage(error), f"a watch gave up with {error!r}")

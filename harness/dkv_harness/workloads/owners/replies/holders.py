@@ -9,9 +9,12 @@ from functools import partial
 from typing import Any
 
 from dkv.client import DkvError, locks
+from dkv.client.locking.locks import RELEASE_TIMEOUT_S
 from dkv_harness.workloads.owners.model.promises import Promise, ServicePromise
 from dkv_harness.workloads.owners.replies import judges
 from dkv_harness.workloads.owners.replies.bench import ROUND_S, SETTLE_S, WAIT_S, Bench
+from dkv_harness.workloads.owners.scripts import holds
+from dkv_harness.workloads.owners.scripts.either_client import CLIENT_TIMEOUT_S, EitherClient
 
 LOCK_TTL_S = 2.0
 KEY_TTL_S = 4.0
@@ -20,8 +23,8 @@ RIVAL_TTL_S = 10.0
 RIVAL_HOLDS_S = 0.4
 REPLY_S = 0.1
 """The time in which a client reads a late reply, and the tolerance for a TTL that a node reports."""
-RELEASE_S = 1.0
-"""A block that is left this fast has not given up its release, which it does after 2 s."""
+ENTRY_S = WAIT_S + RELEASE_TIMEOUT_S
+"""The time in which a lock's block is entered. A wait that has timed out still leaves the lock's queue."""
 HELD_SHARE = 0.5
 """A clean trial stays in its block for this share of the TTL, which includes one renewal."""
 CLIENT = "the client"
@@ -60,7 +63,7 @@ class Contest:
         """The rival holds the lock until the client waits for it, however slow the machine is."""
         async with asyncio.TaskGroup() as group, self._rival_block():
             group.create_task(self.contend())
-            while not (await self._bench.rival.lock_state(self._name)).waiting:  # noqa: ASYNC110 - trials time out
+            while not (await self._lock_state()).waiting:  # noqa: ASYNC110 - trials time out
                 await asyncio.sleep(REPLY_S)
 
     async def _hold_until_repaired(self) -> None:
@@ -77,7 +80,7 @@ class Contest:
         take = api.election(self._name).campaign if self._is_election else partial(api.lock, self._name)
         lock = take(label=CLIENT, ttl=LOCK_TTL_S, timeout=WAIT_S, on_lost=told.set)
         async with AsyncExitStack() as stack:
-            hold = await bench.waited(stack.enter_async_context(bench.client.holding(lock)))
+            hold = await bench.waited(stack.enter_async_context(bench.client.holding(lock, ENTRY_S)))
             block = self._begin(CLIENT, hold.held)
             await asyncio.sleep(HELD_SHARE * LOCK_TTL_S)
             for after_s in (REPLY_S, LOCK_TTL_S):
@@ -88,7 +91,7 @@ class Contest:
                 await bench.expect_soon(ServicePromise.ON_LOST, told.is_set, sentence)
             block.is_open = False
             left_s = bench.clock()
-        is_released = bench.clock() - left_s < RELEASE_S
+        is_released = bench.clock() - left_s < holds.RELEASE_S
         reported = hold.loss or ("on_lost" if told.is_set() else None)
         bench.note("the client leaves its block", repr(reported))
         if block.is_overtaken:
@@ -98,9 +101,7 @@ class Contest:
             sentence = f"{self._name!r} was still held when its block had ended, but the client reported {reported!r}"
             bench.expect_that(ServicePromise.NO_FALSE_LOSS, reported is None, sentence)
             if is_released and not bench.has_had_faults():
-                holder = await self._holder()
-                is_free = holder is None or holder.token != block.token
-                bench.expect_that(ServicePromise.LOCK_FREED, is_free, f"{self._name!r} is still held after its block")
+                holds.expect_freed(bench, self._name, await self._holder(), block.token)
 
     async def _hold_as_successor(self) -> None:
         await self._bench.first_reply.wait()
@@ -111,7 +112,8 @@ class Contest:
     async def _rival_block(self) -> AsyncIterator[None]:
         """Hold the lock for the block and a bit longer. During the fault, hold it until the client's retries arrive."""
         bench = self._bench
-        async with bench.rival.lock(self._name, label=RIVAL, ttl=RIVAL_TTL_S, timeout=WAIT_S) as held:
+        lock = bench.rival.lock(self._name, label=RIVAL, ttl=RIVAL_TTL_S, timeout=WAIT_S)
+        async with EitherClient(bench.rival).entered(lock) as held:
             block = self._begin(RIVAL, held)
             yield
             await asyncio.sleep(RIVAL_HOLDS_S)
@@ -147,17 +149,18 @@ class Contest:
         if left_s <= 0:
             return
         promise = ServicePromise.LEADER if self._is_election else Promise.LOCK_HOLDER
-        found = holder and (holder.label, holder.token)
-        bench.expect(promise, f"the holder of {self._name!r}", found, (block.label, block.token))
+        holds.expect_holder(bench, promise, self._name, holder, (block.label, block.token))
         if not bench.has_had_faults():
             sentence = f"{block.label} counted on {self._name!r} for {left_s:.2f} s, but it had {holder.ttl} s left"
             bench.expect_that(ServicePromise.ONE_HOLDER, left_s <= holder.ttl + REPLY_S, sentence)
 
     async def _holder(self) -> Any:
-        rival = self._bench.rival
         if self._is_election:
-            return await self._bench.ask_rival(rival.election(self._name).leader)
-        return (await self._bench.ask_rival(rival.lock_state, self._name)).holder
+            return await self._bench.ask_rival(self._bench.rival.election(self._name).leader)
+        return (await self._lock_state()).holder
+
+    async def _lock_state(self) -> Any:
+        return await self._bench.ask_rival(self._bench.rival.lock_state, self._name)
 
 
 async def first_holder(bench: Bench, *, is_election: bool) -> None:
@@ -175,8 +178,8 @@ async def ephemeral_key(bench: Bench) -> None:
     told = threading.Event()
     bench.rely_on_clocks()
     async with AsyncExitStack() as stack:
-        block = bench.client.entered(bench.client.api.ephemeral(key, "0", ttl=KEY_TTL_S, on_lost=told.set))
-        own = await bench.attempt(stack.enter_async_context(block))
+        block = bench.client.api.ephemeral(key, "0", ttl=KEY_TTL_S, on_lost=told.set)
+        own = await bench.attempt(stack.enter_async_context(bench.client.entered(block, CLIENT_TIMEOUT_S)))
         if isinstance(own, DkvError):
             await bench.outlast()
             await bench.wait_expired(f"the abandoned {key!r}", KEY_TTL_S, partial(rival.get, key, "strong"))
@@ -189,14 +192,12 @@ async def ephemeral_key(bench: Bench) -> None:
             await _look_at(bench, own, values)
         await bench.expect_soon(ServicePromise.KEY_RECOVERS, lambda: own.trouble is None, "a key kept its trouble")
         left_s = bench.clock()
-    is_removed = bench.clock() - left_s < RELEASE_S
+    is_removed = bench.clock() - left_s < holds.RELEASE_S
     bench.stop_counting()
     is_lost = own.is_lost or told.is_set()
     bench.expect_that(Promise.EPHEMERAL, not is_lost, f"{key!r} was reported as lost, but nobody else has set it")
     if is_removed and not bench.has_had_faults():
-        bench.expect(
-            ServicePromise.KEY_DELETED, f"{key!r} after its block", await bench.ask_rival(rival.get, key), None
-        )
+        holds.expect_deleted(bench, key, await bench.ask_rival(rival.get, key))
     await bench.ask_rival(rival.set, key, "rival")
     await bench.outlast(KEY_TTL_S + SETTLE_S)
     bench.expect(Promise.EPHEMERAL, f"the rival's value of {key!r}", await bench.ask_rival(rival.get, key), "rival")

@@ -1,10 +1,15 @@
 """The rules that the programs' results must follow. Each returns its objection, or "" if it has none. No I/O."""
 
+import math
 from collections.abc import Mapping, Sequence
 from itertools import pairwise
 
 from dkv.client import DkvError
 from dkv.errors import Outcome
+from dkv_harness.workloads.owners.scripts.either_client import OpenCall
+
+UNTIMED_S = 20.0
+"""The time for a call without a timeout in a cluster without faults. A watch leaves a silent node within 9 s."""
 
 
 def allowed_effects(result: object) -> tuple[int, ...]:
@@ -54,6 +59,16 @@ def of_token(token: int, earlier: Sequence[int]) -> str:
     if token < max(earlier, default=0):
         return f"a block got token {token} after another got {max(earlier)}"
     return ""
+
+
+def overdue_s(call: OpenCall, now_s: float, repaired_s: float, *, has_had_faults: bool) -> float:
+    """Return for how long a call has been open after both its timeout and the repair of its links.
+
+    A call without a timeout is never overdue once the nodes have had a fault, since it may wait for them.
+    """
+    untimed_s = math.inf if has_had_faults else UNTIMED_S
+    timeout_s = untimed_s if call.timeout_s is None else call.timeout_s
+    return max(0.0, now_s - max(call.sent_s + timeout_s, repaired_s))
 
 
 def _digit(number: int, power: int) -> int:

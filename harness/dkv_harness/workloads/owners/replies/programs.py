@@ -7,7 +7,7 @@ from dkv.client.locking.locks import RELEASE_TIMEOUT_S
 from dkv_harness.workloads.owners.replies import calls, followers, holders
 from dkv_harness.workloads.owners.replies.bench import ATTEMPT_S
 from dkv_harness.workloads.owners.replies.trials import Program
-from dkv_harness.workloads.owners.scripted import CLIENT_TIMEOUT_S
+from dkv_harness.workloads.owners.scripts.either_client import CLIENT_TIMEOUT_S
 
 _OF_CALLS = (ATTEMPT_S, CLIENT_TIMEOUT_S)
 _OF_LOCKS = (RELEASE_TIMEOUT_S / 2, RELEASE_TIMEOUT_S, holders.LOCK_TTL_S)

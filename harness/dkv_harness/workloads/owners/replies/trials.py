@@ -1,9 +1,10 @@
 """A ``Trial`` is one run of a program by one client, in which one reply fails in one way. No I/O."""
 
 import re
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections import Counter
+from collections.abc import Callable, Collection, Coroutine, Iterator, Mapping
 from dataclasses import dataclass, replace
-from enum import StrEnum
+from enum import Enum, StrEnum, auto
 from typing import Any, Self
 
 from dkv.client import AsyncClient, Client
@@ -36,7 +37,7 @@ class Program:
 
     name: str
     title: str
-    run: Callable[[Any], Awaitable[None]]
+    run: Callable[[Any], Coroutine[Any, Any, None]]
     limits_s: tuple[float, ...]
 
 
@@ -81,6 +82,26 @@ class Trial:
         for fate in (Fate.LATE, Fate.LOST):
             for lasts_s in sorted({BRIEF_S, *(limit_s + BEYOND_S for limit_s in self.program.limits_s)}):
                 yield replace(self, reply=reply, fate=fate, lasts_s=lasts_s)
+
+
+class TrialEnd(Enum):
+    """How far a trial has come. One that has begun counts as cancelled until it has run to its end."""
+
+    NOT_BEGUN = auto()
+    CANCELLED = auto()
+    INCONCLUSIVE = auto()
+    CONCLUSIVE = auto()
+
+
+def counted_ends(ends: Collection[TrialEnd]) -> dict[str, int]:
+    """Count trials for a verdict. A trial was *tried* if it has run to its end."""
+    counts = Counter(ends)
+    return {
+        "planned": len(ends),
+        "tried": counts[TrialEnd.CONCLUSIVE] + counts[TrialEnd.INCONCLUSIVE],
+        "conclusive": counts[TrialEnd.CONCLUSIVE],
+        "cancelled": counts[TrialEnd.CANCELLED],
+    }
 
 
 def clean_trials(programs: Mapping[str, Program]) -> list[Trial]:

@@ -19,7 +19,7 @@ from dkv_harness.workloads.owners.model.promises import Broken
 from dkv_harness.workloads.owners.replies.bench import TRIAL_S_MAX, Bench
 from dkv_harness.workloads.owners.replies.programs import PROGRAMS
 from dkv_harness.workloads.owners.replies.pulse import Pulse
-from dkv_harness.workloads.owners.replies.trials import Trial, clean_trials
+from dkv_harness.workloads.owners.replies.trials import Trial, TrialEnd, clean_trials, counted_ends
 from dkv_harness.workloads.owners.scripted import Scripted, cast_for
 from dkv_harness.workloads.owners.scripts.script import Cast
 from dkv_harness.workloads.owners.wire import request
@@ -34,6 +34,8 @@ FILES_PER_LINK = 12
 START_EVERY_S = 0.03
 """The least time between two starts of trials. A burst would make all of them slow."""
 CLEAN_TRIES = 3
+FINAL_CHECKS_S = 6.0
+"""The end of a run's time limit that the last trials leave to the final checks."""
 
 
 class Replies(Scripted):
@@ -62,7 +64,9 @@ class Replies(Scripted):
         self._promises = Counter[str]()
         self._reasons = Counter[str]()
         """Why trials were inconclusive."""
-        self._trials = dict.fromkeys(("planned", "tried", "conclusive"), 0)
+        self._ends: dict[Trial, TrialEnd] = {}
+        self._late_calls: list[str] = []
+        """A message for each trial that was cancelled with a call past its timeout."""
         self._uncounted: list[Trial] = []
         """The clean trials that have not passed. Their programs have no other trials."""
 
@@ -71,32 +75,54 @@ class Replies(Scripted):
         return dict(self._promises)
 
     def exercised(self) -> Exercised:
-        return Exercised(promises=self.promises, inconclusive=self._reasons, trials=self._trials)
+        programs = {
+            name: counted_ends([end for trial, end in self._ends.items() if trial.program is program])
+            for name, program in PROGRAMS.items()
+        }
+        return Exercised(promises=self.promises, inconclusive=self._reasons, trials=self._counts(), programs=programs)
 
     def check(self) -> Check:
+        counts = self._counts()
         if self._violation is not None:
-            return self._violation
-        sentence = "{tried} of {planned} trials were tried".format_map(self._trials) + self._inconclusive()
+            return replace(self._violation, detail=self._violation.detail | counts)
+        sentence = "{tried} of {planned} trials were tried".format_map(counts) + self._inconclusive()
+        if counts["cancelled"]:
+            sentence += f", and {counts['cancelled']} more did not end in time"
         if self._uncounted:
             sentence += f", and the replies of these were not counted: {', '.join(t.name for t in self._uncounted)}"
-        if self._trials["conclusive"]:
-            return Check(name=self.name, validity=Validity.VALID, sentence=sentence, detail=dict(self._trials))
-        sentence = f"no trial was conclusive, so use fewer faults or a lower --rate: {sentence}"
-        return Check(name=self.name, validity=Validity.UNKNOWN, sentence=sentence, detail=dict(self._trials))
+        doubt = ""
+        if self._late_calls:
+            doubt = f"{self._late_calls[0]}, so the client may hang; repeat the run with more time or CPU: "
+        elif not counts["conclusive"]:
+            doubt = "no trial was conclusive, so use fewer faults or a lower --rate: "
+        validity = Validity.UNKNOWN if doubt else Validity.VALID
+        return Check(name=self.name, validity=validity, sentence=doubt + sentence, detail=counts)
+
+    def online_checks(self) -> list[Check]:
+        return [self.check()] if self._violation else []
+
+    def checks(self) -> list[Check]:
+        return [self.check()]
 
     async def run(self, context: RunContext) -> None:
         self._start_clock()
         self._tasks = [context.tasks.create_task(self._try_all())]
         await asyncio.sleep(self._plan.duration_s - self._run_clock())
 
-    async def after_reads(self, context: RunContext) -> None:
-        """Let the last trials end, and delete their keys, since a TTL would keep the cluster's Raft logs growing."""
+    async def after_load(self, context: RunContext) -> None:
+        """Let the last trials end, or cancel them if the run's time is short. They would slow the final checks."""
         context.announce("waiting for the last trials")
-        await asyncio.wait(self._tasks, timeout=TRIAL_S_MAX)
-        self._tasks[0].cancel()
+        await asyncio.wait(self._tasks, timeout=min(TRIAL_S_MAX, context.left_s() - FINAL_CHECKS_S))
+        self._ended.set()
         await asyncio.wait(self._tasks)
+
+    async def after_reads(self, context: RunContext) -> None:
+        """Delete the trials' keys, since a TTL would keep the cluster's Raft logs growing."""
         if self._violation is None:
             await self._session("end").send(request("DELETE", "/v1/kv", prefix=PREFIX))
+
+    def _counts(self) -> dict[str, int]:
+        return counted_ends(self._ends.values())
 
     async def _try_all(self) -> None:
         files_per_trial = FILES_PER_TRIAL + FILES_PER_LINK * self._plan.nodes
@@ -104,7 +130,7 @@ class Replies(Scripted):
         async with cast_for(self._system) as cast, asyncio.TaskGroup() as group:
             beating = group.create_task(self._pulse.keep_beating())
             trials = await self._list_trials(cast, at_once)
-            self._trials["planned"] = len(trials)
+            self._ends = dict.fromkeys(trials, TrialEnd.NOT_BEGUN)
             waiting = iter(trials)
             await asyncio.wait([group.create_task(self._keep_trying(cast, waiting)) for _ in range(at_once)])
             beating.cancel()
@@ -118,8 +144,10 @@ class Replies(Scripted):
         async def count_replies(clean: Trial) -> int:
             for _ in range(CLEAN_TRIES):
                 async with room:
+                    if not await self._wait_turn():
+                        break
                     bench = await self._try(cast, clean)
-                if not bench.findings.inconclusive:
+                if _end_of(bench) is TrialEnd.CONCLUSIVE:
                     self._uncounted.remove(clean)
                     return bench.replies
             return 0
@@ -139,24 +167,31 @@ class Replies(Scripted):
     async def _keep_trying(self, cast: Cast, waiting: Iterator[Trial]) -> None:
         """Run trials until the load ends. The first one runs in any case, so that a short run tries some."""
         for trial in waiting:
-            if self._violation is not None:
+            if not await self._wait_turn():
                 return
-            findings = (await self._try(cast, trial)).findings
-            self._trials["tried"] += 1
-            self._trials["conclusive"] += not findings.inconclusive
+            self._ends[trial] = TrialEnd.CANCELLED
+            self._ends[trial] = _end_of(await self._try(cast, trial))
             if self._run_clock() >= self._plan.duration_s:
                 return
 
-    async def _try(self, cast: Cast, trial: Trial) -> Bench:
+    async def _wait_turn(self) -> bool:
+        """Wait until the next trial may begin. Return False if none may any more."""
         async with self._starting:
-            await asyncio.sleep(START_EVERY_S)
+            if not self._ended.is_set():
+                await asyncio.sleep(START_EVERY_S)
+        return not self._ended.is_set()
+
+    async def _try(self, cast: Cast, trial: Trial) -> Bench:
         bench = Bench(trial, self._session(str(next(self._numbers))), cast, self._pulse, self._has_had_faults)
-        await bench.run()
+        await bench.run(self._ended)
         findings = bench.findings
         self._promises.update({f"{promise} ({trial.client})": count for promise, count in findings.counts.items()})
         self._reasons.update(findings.inconclusive)
         if findings.broken is not None and self._violation is None:
             self._report_trial(bench, findings.broken)
+            self._ended.set()
+        if bench.late_call:
+            self._late_calls.append(f"the trial {trial.name} was cancelled with {bench.late_call} past its timeout")
         return bench
 
     def _report_trial(self, bench: Bench, broken: Broken) -> None:
@@ -166,3 +201,11 @@ class Replies(Scripted):
         self._report(broken, key, [*lines, f"  repeat only this trial: {command}"])
         assert self._violation is not None, "the violation was not recorded"
         self._violation = replace(self._violation, sentence=f"{bench.trial}, and {broken}")
+
+
+def _end_of(bench: Bench) -> TrialEnd:
+    if bench.findings.broken is not None:
+        return TrialEnd.CONCLUSIVE
+    if bench.is_cancelled:
+        return TrialEnd.CANCELLED
+    return TrialEnd.INCONCLUSIVE if bench.findings.inconclusive else TrialEnd.CONCLUSIVE

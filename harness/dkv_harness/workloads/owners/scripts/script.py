@@ -14,6 +14,7 @@ from typing import Any
 from dkv.client import AsyncClient, Client, DkvError
 from dkv.client.requests.protocol import Request
 from dkv_harness.cluster.applications.links import Links
+from dkv_harness.workloads.client_defects import leaves
 from dkv_harness.workloads.owners.caller import TIMEOUT_S
 from dkv_harness.workloads.owners.model.lifetime import LATE_S, ROUNDING_S, Lifetime
 from dkv_harness.workloads.owners.model.promises import AnyPromise, Promise
@@ -84,7 +85,7 @@ class Script:
         try:
             yield
         except* (Inconclusive, DkvError) as group:
-            errors += _leaves(group)
+            errors += leaves(group)
         if errors:
             self.shared.tally.give_up(min(errors, key=_rank))
 
@@ -181,14 +182,6 @@ class Script:
             self.expect_that(Promise.EXPIRY, lifetime.most_left_s >= 0, sentence)
             await asyncio.sleep(POLL_S)
             sent_s = self.clock()
-
-
-def _leaves(error: BaseException) -> Iterator[BaseException]:
-    if isinstance(error, BaseExceptionGroup):
-        for each in error.exceptions:
-            yield from _leaves(each)
-    else:
-        yield error
 
 
 def _rank(error: BaseException) -> int:

@@ -113,7 +113,8 @@ class Followers:
         began_s = self._script.clock()
         token = None
         try:
-            while (event := await self._client.next_event(self.watch)) is not None:
+            while True:
+                event = await self._client.next_event(self.watch)
                 self.heard.hear(event.key, event.val)
                 token = event.token
         except Compacted as error:

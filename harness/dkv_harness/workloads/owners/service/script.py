@@ -32,6 +32,7 @@ from dkv_harness.cluster.definitions.application_faults import (
     ApplicationFault,
 )
 from dkv_harness.workloads.owners.model.promises import ServicePromise
+from dkv_harness.workloads.owners.scripts import holds
 from dkv_harness.workloads.owners.scripts.either_client import EitherClient, Hold
 from dkv_harness.workloads.owners.scripts.script import POLL_S, PROXIED, Inconclusive, Script
 from dkv_harness.workloads.owners.service.followers import MIRROR_FAILOVER, RESCAN, WATCH_FAILOVER, Followers
@@ -88,11 +89,14 @@ async def serve(stage: Stage, script: Script) -> None:
     """Run the whole script."""
     async with Service.running(stage, script) as service:
         *faults, last = script.rng.sample(APPLICATION_FAULTS, len(APPLICATION_FAULTS))
+        await service.release_without_fault()
         for fault in faults:
             await service.release_during(fault)
             await service.catch_up()
+            await service.release_without_fault()
         await service.outage_after(last)
         await service.recover()
+        await service.unregister()
 
 
 class Service:
@@ -112,6 +116,7 @@ class Service:
         self._key = script.prefix + "registration"
         self._values = 0
         self._locks = 0
+        self._registered = AsyncExitStack()
         self._ephemeral: Any = None
         self._stored: object = None
         """The ephemeral key's value at the last round of ``_is_served``."""
@@ -124,9 +129,9 @@ class Service:
         with TemporaryDirectory(prefix="dkv-service-") as folder:
             async with script.cast.proxied(stage.kind, node) as (client, links):
                 service = cls(stage, script, client, links, node, Path(folder, "cache"))
-                async with AsyncExitStack() as registered, service._followers.following():
+                async with service._registered, service._followers.following():
                     key = client.entered(client.api.ephemeral(service._key, "0", ttl=TTL_S))
-                    service._ephemeral = await registered.enter_async_context(key)
+                    service._ephemeral = await service._registered.enter_async_context(key)
                     try:
                         yield service
                     finally:
@@ -161,6 +166,20 @@ class Service:
             ServicePromise.MIRROR_CATCHES_UP, lambda: followers.shown.step >= step, f"a mirror lacked step {step}"
         )
         await followers.ensure_watch()
+
+    async def release_without_fault(self) -> None:
+        """Check that ``leader`` names the holder of an election, and that leaving the block frees its lock."""
+        script = self._script
+        rival = self._rival
+        async with self._holding(is_election=True) as grant:
+            token = grant.hold.held.token
+            leader = await self._client.call(script.session, self._client.api.election(grant.name).leader)
+            if self._are_clocks_right() and grant.hold.held.is_held:
+                holds.expect_holder(script, ServicePromise.LEADER, grant.name, leader, (LABEL, token))
+            was_undisturbed = self._timing_release()
+        holder = (await rival.call(script.session, rival.api.lock_state, grant.name)).holder
+        if was_undisturbed() and locks.now() < grant.hold.safe_until:  # Later on, it would have expired anyway.
+            holds.expect_freed(script, grant.name, holder, token)
 
     async def outage_after(self, fault: ApplicationFault) -> None:
         """Let ``fault`` turn into a cut of all links, which lasts until the service has noticed everything."""
@@ -198,6 +217,15 @@ class Service:
         if followers.watch is troubled:
             sentence = "a watch kept its trouble"
             await self._expect_of_watch(ServicePromise.WATCH_RECOVERS, lambda watch: watch.trouble is None, sentence)
+
+    async def unregister(self) -> None:
+        """Check that leaving the ephemeral key's block deletes the key."""
+        was_undisturbed = self._timing_release()
+        await self._change_value()  # This restarts the TTL, so that the key cannot expire instead.
+        await self._registered.aclose()
+        value = await self._read_key()
+        if was_undisturbed():
+            holds.expect_deleted(self._script, self._key, value)
 
     async def _check_outage(self, *grants: Grant) -> None:
         for grant in grants:
@@ -240,6 +268,13 @@ class Service:
 
     def _are_clocks_right(self) -> bool:
         return self._script.clock() < self._script.shared.clocks_right_until_s
+
+    def _timing_release(self) -> Callable[[], bool]:
+        """Return a function that says whether all since this call was fast, and without a fault of the nodes."""
+        clock = self._script.clock
+        has_faults = self._stage.has_faults
+        end_s = -math.inf if has_faults() else clock() + holds.RELEASE_S
+        return lambda: clock() < end_s and not has_faults()
 
     # The ephemeral key
 

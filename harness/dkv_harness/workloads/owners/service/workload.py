@@ -26,9 +26,6 @@ OVERTIME_S_MAX = 45.0
 """How long the healed cluster waits for the last scripts. One overdue promise can still be found in that time."""
 PAUSE_S = 1.0
 """The pause between two scripts, so that those which fail at once in an outage do not load the cluster."""
-LEFT_TO_REPLIES = (ServicePromise.LEADER, ServicePromise.LOCK_FREED, ServicePromise.KEY_DELETED)
-"""These promises need no outage, so only the workload ``replies`` checks them."""
-PROMISES = [promise for promise in ServicePromise if promise not in LEFT_TO_REPLIES]
 
 
 class Services(Scripted):
@@ -57,7 +54,7 @@ class Services(Scripted):
     @property
     def promises(self) -> dict[str, int]:
         tallies = self._tallies.items()
-        return {f"{promise} ({kind})": tally.counts[promise] for promise in PROMISES for kind, tally in tallies}
+        return {f"{promise} ({kind})": tally.counts[promise] for promise in ServicePromise for kind, tally in tallies}
 
     def exercised(self) -> Exercised:
         return Exercised(

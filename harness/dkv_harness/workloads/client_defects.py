@@ -1,0 +1,102 @@
+"""The rules for what dkv's Python clients may raise and return. No I/O.
+
+A client that breaks them would crash the code that calls it. These rules tell that from a bug of the testbed, so that
+the run ends with a violation and a report.
+"""
+
+import errno
+import inspect
+import traceback
+from collections.abc import Iterator, Mapping
+from types import FrameType, UnionType
+
+from dkv import client
+from dkv.client import DkvError
+from dkv.client.watches.watch_aio import AsyncWatch
+from dkv_harness.history.records import Check, Validity, declare_check
+
+NAME = declare_check("client errors", "dkv's Python clients raise only the errors of their manual")
+PUBLIC_CLASSES = (
+    *(client.Client, client.Scan, client.Watch, client.Mirror, client.Lock, client.Ephemeral),
+    *(client.AsyncClient, client.AsyncScan, AsyncWatch, client.AsyncMirror, client.AsyncLock, client.AsyncEphemeral),
+    *(client.Election, client.HeldLock, client.Txn),
+)
+"""The classes whose methods a program calls. The testbed also uses inner modules of the client, at its own risk."""
+EXHAUSTED = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOSPC})
+RESULTS: Mapping[str, type | UnionType] = {
+    "get": str | bytes | None,
+    "get_row": client.Row | None,
+    "wait": client.Row | None,
+    "set": int,
+    "incr": int,
+    "count": int,
+    "delete_prefix": int,
+    "delete": bool,
+    "renew": bool,
+    "batch": list,
+    "commit": client.TxnResult,
+    "lock_state": client.LockState,
+    "leader": client.Holder | None,
+}
+"""What the manual lets each method return that the scripts call. ``leader`` is that of an election."""
+
+
+def wrong_result(method: str, result: object) -> str:
+    """Return the message of the violation if ``method`` may never return ``result``, and otherwise ""."""
+    is_right = isinstance(result, RESULTS.get(method, object))
+    if method == "batch" and isinstance(result, list):
+        is_right = all(isinstance(answer, client.Answer | DkvError) for answer in result)
+    return "" if is_right else f"{method} returned {result!r:.300}"
+
+
+def wrong_error(error: BaseException) -> Check | None:
+    """Return the violation if a client has raised ``error``, or an error of that group, against its manual."""
+    for leaf in leaves(error):
+        if not _is_allowed(leaf) and (method := _client_method(leaf)):
+            lines = "".join(traceback.format_exception(leaf, chain=False)).splitlines()
+            sentence = f"{method} raised {leaf!r:.300}, which is no DkvError"
+            return Check(name=NAME, validity=Validity.INVALID, sentence=sentence, last_operations=tuple(lines))
+    return None
+
+
+def leaves(error: BaseException) -> Iterator[BaseException]:
+    """Yield the errors in nested groups, or ``error`` itself if it is no group."""
+    if isinstance(error, BaseExceptionGroup):
+        for each in error.exceptions:
+            yield from leaves(each)
+    else:
+        yield error
+
+
+def _is_allowed(error: BaseException) -> bool:
+    """Whether the error is one of dkv's, a cancellation, or a sign that the machine has run out of something."""
+    match error:
+        case DkvError() | MemoryError():
+            return True
+        case OSError():
+            return error.errno in EXHAUSTED
+        case RuntimeError():
+            return "can't start new thread" in str(error)
+    return not isinstance(error, Exception)
+
+
+def _client_method(error: BaseException) -> str:
+    """Return the method of a client that the testbed has called and that has raised ``error``, or "".
+
+    Only the frames below the testbed's last one count, since a client also passes on the errors of callbacks.
+    """
+    method = ""
+    for frame, _ in traceback.walk_tb(error.__traceback__):
+        if frame.f_globals.get("__name__", "").startswith("dkv_harness."):
+            method = ""
+        elif not method and isinstance(receiver := _first_argument(frame), PUBLIC_CLASSES):
+            method = f"{type(receiver).__name__}.{frame.f_code.co_name}"
+    return method
+
+
+def _first_argument(frame: FrameType) -> object:
+    names, rest, _, values = inspect.getargvalues(frame)
+    if frame.f_code.co_argcount:
+        return values.get(names[0])
+    arguments = values.get(rest or "")
+    return arguments[0] if isinstance(arguments, tuple) and arguments else None
