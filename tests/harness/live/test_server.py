@@ -287,3 +287,22 @@ def test_the_page_says_that_it_is_out_of_date_while_its_server_hangs(tmp_path: P
             assert page.complaints == []
 
     asyncio.run(hang_and_resume())
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(program() is None, reason="no Chromium is installed")
+def test_a_follower_that_has_left_keeps_its_row_on_the_timeline(tmp_path: Path) -> None:
+    timeline = Timeline()
+    timeline.see(poll(100))
+    path = tmp_path / "page.html"
+    path.write_text(
+        page_of(timeline.see(poll(101, names=("n1", "n2")))).replace("<body>", f"<body>{SILENT_SERVER}"), "utf-8"
+    )
+
+    async def rows() -> list[str]:
+        async with chromium(program() or "") as page:
+            await page.open(1024, 768)
+            await page.visit(path.as_uri(), "document.querySelector('#leaders bdi')")
+            return await page.evaluate("[...document.querySelectorAll('#leaders bdi')].map((one) => one.textContent)")
+
+    assert asyncio.run(rows()) == ["n1", "n2", "n3"]

@@ -13,9 +13,10 @@ function showTimeline(dashboard) {
   const shown = dashboard.happenings.filter((one) => share(one.at_s) >= 0);
   const leaders = new Set(dashboard.reigns.map((leadership) => leadership.leader));
   const named = new Set([...leaders, ...shown.map((one) => one.node)]);
-  const members = dashboard.cards.map((card) => card.name).filter((name) => dashboard.cards.length <= FEW_NODES_MAX || named.has(name));
-  // A leader that has left keeps its row, or its time would look like one without a leader.
-  const names = [...new Set([...members, ...leaders])].sort((one, other) => one.localeCompare(other, 'en', { numeric: true }));
+  for (const other of ['', ...dashboard.services.map((service) => service.name)]) named.delete(other);
+  const members = dashboard.cards.length <= FEW_NODES_MAX ? dashboard.cards.map((card) => card.name) : [];
+  // A node that has left keeps its row while its events are on the axis, since they explain what the others show.
+  const names = [...new Set([...members, ...named])].sort((one, other) => one.localeCompare(other, 'en', { numeric: true }));
   const rows = names.map((name) => make('div', {
     className: 'row',
     children: [make('bdi', { textContent: name }), make('span', { className: 'track', children: trackOf(name, dashboard, shown, share) })],
