@@ -34,6 +34,7 @@ CRASHES = declare_check(
 MENDED = declare_check("damage mended", "each damaged node is repaired and votes again within 60 s after healing")
 WORK = declare_check("something was acknowledged", "enough operations succeeded")
 HARM = declare_check("faults were felt", "at least half of the faults fired")
+ONE_NODE = "there was only one node"
 SHOWN_MAX = 3
 ASKED_PER_SUCCESS_MAX = 100
 """The maximum number of attempted operations per successful one. A run with fewer successes gets no verdict.
@@ -152,6 +153,8 @@ def equal_digests(last: Sequence[NodeSample], bound_s: float) -> Check | None:
     if behind:
         sentence = f"{bound_s:g} s after the last write {listed(behind)} had not applied what {most.node} has"
         return Check(name=DIGESTS, validity=Validity.INVALID, sentence=sentence, time_s=most.time_s)
+    if len(digested) == 1:
+        return not_applicable(DIGESTS, ONE_NODE)
     return Check(name=DIGESTS, validity=Validity.VALID, detail={"index": most.applied, "nodes": len(digested)})
 
 
@@ -174,6 +177,8 @@ def equal_copies(digests: Mapping[str, str | None], after_s: float, time_s: floa
         return Check(name=DIGESTS, validity=Validity.INVALID, sentence=sentence, time_s=time_s)
     if silent := [node for node, digest in digests.items() if digest is None]:
         return Check(name=DIGESTS, validity=Validity.UNKNOWN, sentence=f"no digest came from {listed(silent)}")
+    if len(digests) == 1:
+        return not_applicable(DIGESTS, ONE_NODE)
     return Check(name=DIGESTS, validity=Validity.VALID, detail={"digest": next(iter(holders)), "nodes": len(digests)})
 
 
@@ -269,6 +274,8 @@ def harmed(due: int, fired: int) -> Check:
     did not test what its plan intended. A few ineffective faults, for example because no node was available, pass this
     check. They are reported separately, as a failed assumption of the run.
     """
+    if not due:
+        return not_applicable(HARM, "no fault was due")
     if 2 * fired >= due:
         sentence = "not every fault fired, but enough did for a verdict" if fired < due else ""
         return Check(name=HARM, validity=Validity.VALID, sentence=sentence, detail={"due": due, "fired": fired})

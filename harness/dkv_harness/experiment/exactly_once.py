@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Any
 
-from dkv_harness.experiment.checks import listed
+from dkv_harness.experiment.checks import listed, not_applicable
 from dkv_harness.experiment.onsets import dated
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.records import (
@@ -42,7 +42,7 @@ def presence(
     was first seen.
     """
     if model in ("register", "store", "bank"):
-        return Check(name=NAME, validity=Validity.VALID, detail={"by": "final reads in the history"})
+        return not_applicable(NAME, "the keys hold no lists, sets or counters; linearizability covers the final reads")
     keys = _writes_by_key(events)
     flaw = _counter_violation if model == "counter" else _list_violation
     for final in finals:

@@ -184,6 +184,8 @@ class FinalPhase:
             views = await self._target.gossip.views() if samples else {}
             found = gossip_checks.differences(samples, views)
             now = self._clock()
+            if len(samples) == 1 and not found:
+                return checks.not_applicable(gossip_checks.NAME, checks.ONE_NODE)
             if (samples and not found) or now > give_up:
                 check = gossip_checks.convergence(found, now - self._healing_s, GOSSIP_BOUND_S)
                 return onsets.dated(check, self._healing_s)

@@ -22,6 +22,7 @@ from dataclasses import dataclass, field
 import msgspec
 
 from dkv.slots import HOME
+from dkv_harness.experiment.checks import ONE_NODE, not_applicable
 from dkv_harness.history.records import Check, NodeSample, Validity, declare_check
 
 ELECTION = declare_check("election safety", "at most one leader in a term")
@@ -32,6 +33,13 @@ PRESERVED = declare_check("commits preserved", "no committed entry is rolled bac
 DURABLE = declare_check(
     "durable state", "a node's term never decreases, it votes once per term, and it keeps what it reported as committed"
 )
+WHY_UNJUDGED = {
+    ELECTION: ONE_NODE,
+    COMPLETE: "no leader was seen after an earlier term",
+    PREFIX: "no two digests were taken at the same log index",
+    PRESERVED: "the run ended before the nodes were compared",
+}
+"""The invariants that a run may have no samples to compare for, each with the reason."""
 GONE = "committed entries are gone"
 STUCK = "this node has not caught up, although a majority has those entries"
 DIGESTS_MAX = 200_000
@@ -57,6 +65,8 @@ class Invariants:
     exact_terms: bool = True
     log_indexes: bool = True
     violations: dict[str, Check] = field(default_factory=dict)
+    judged: set[str] = field(default_factory=set)
+    """The invariants of WHY_UNJUDGED for which samples were compared. Like ``violations``, all groups share it."""
     leaders: dict[tuple[int, int], tuple[str, float]] = field(default_factory=dict)
     """Each leader's name and when it was first seen.
 
@@ -84,6 +94,8 @@ class Invariants:
         if not sample.role:
             return
         self.samples += 1
+        if self.furthest is not None and self.furthest.node != sample.node:
+            self.judged.add(ELECTION)
         for invariants, replica in self._by_group(sample):
             invariants.feed(replica, life)
         self._see_leader(sample, life)
@@ -104,6 +116,7 @@ class Invariants:
         """
         if self.furthest is None:
             return
+        self.judged.add(PRESERVED)
         holders = sum(sample.applied >= self.furthest.commit for sample in last)
         finding = STUCK if 2 * holders > len(last) else GONE
         for sample in last:
@@ -125,16 +138,21 @@ class Invariants:
         """
         if not self.log_indexes:
             return []
-        seen = Validity.VALID if self.samples else Validity.UNKNOWN
-        sentence = "" if self.samples else "no node ever reported its status"
         names = (*((ELECTION, COMPLETE, DURABLE) if self.exact_terms else ()), COMMIT, PREFIX, PRESERVED)
-        return [self.violations.get(name, Check(name=name, validity=seen, sentence=sentence)) for name in names]
+        return [self.violations.get(name) or self._unviolated(name) for name in names]
+
+    def _unviolated(self, name: str) -> Check:
+        if not self.samples:
+            return Check(name=name, validity=Validity.UNKNOWN, sentence="no node ever reported its status")
+        if name in WHY_UNJUDGED and name not in self.judged:
+            return not_applicable(name, WHY_UNJUDGED[name])
+        return Check(name=name, validity=Validity.VALID)
 
     def _by_group(self, sample: NodeSample) -> Iterator[tuple[Invariants, NodeSample]]:
         for its in sample.replicas:
             if its.group != HOME:
                 if its.group not in self.groups:
-                    self.groups[its.group] = Invariants(violations=self.violations, group=its.group)
+                    self.groups[its.group] = Invariants(violations=self.violations, judged=self.judged, group=its.group)
                 said = {name: getattr(its, name) for name in ("role", "term", "commit", "applied", "last", "digest")}
                 yield self.groups[its.group], msgspec.structs.replace(sample, **said, settled=False, replicas=())
 
@@ -177,6 +195,7 @@ class Invariants:
                     self._compare(leader, sample, sample.time_s)
 
     def _compare(self, leader: NodeSample, committed: NodeSample, time_s: float) -> None:
+        self.judged.add(COMPLETE)
         if committed.commit > leader.last:
             self._violated(
                 COMPLETE,
@@ -203,6 +222,8 @@ class Invariants:
         if len(self.digests) >= DIGESTS_MAX:
             self.digests.clear()
         known = self.digests.setdefault(sample.applied, sample)
+        if known is not sample:
+            self.judged.add(PREFIX)
         if known.digest != sample.digest:
             self._violated(
                 PREFIX,

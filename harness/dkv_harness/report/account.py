@@ -6,8 +6,10 @@ from collections.abc import Sequence
 from dkv.notation import counted
 from dkv_harness.history.records import Validity
 from dkv_harness.report import summary
+from dkv_harness.report.evidence import ONSET
 from dkv_harness.report.operations import client_rows
 from dkv_harness.report.recording import Recording
+from dkv_harness.report.statistics import Band
 
 LISTED_MAX = 6
 OPERATIONS = {
@@ -29,7 +31,8 @@ FAILED_REPLIES = "failed replies"
 
 def sentences(recording: Recording) -> list[str]:
     tried = sum(check.detail.get("tried", 0) for check in recording.verdict.checks if check.name == FAILED_REPLIES)
-    return [*filter(None, (_work(recording), _trials(tried), _faults(recording, tried), _meaning(recording, tried)))]
+    faults = (_faults_at_violation(recording), _faults(recording, tried))
+    return [*filter(None, (_work(recording), _trials(tried), *faults, _meaning(recording, tried)))]
 
 
 def _work(recording: Recording) -> str:
@@ -52,15 +55,45 @@ def _trials(tried: int) -> str:
     return f"In {counted(tried, 'trial')}, a reply to a Python client was cut, late or lost." if tried else ""
 
 
+def _faults_at_violation(recording: Recording) -> str:
+    """Name the faults that were on at the violation, or else the one that was healed last before it."""
+    violation = summary.violation(recording)
+    if violation is None or not recording.faults:
+        return ""
+    check, time_s = violation
+    moment = f"At the {'onset of the ' if ONSET in check.detail else ''}violation ({time_s:.2f} s)"
+    if active := [band for band in recording.faults if band.is_on_at(time_s)]:
+        were = "1 fault was" if len(active) == 1 else f"{len(active)} faults were"
+        return f"{moment}, {were} on: {_listed([f'{_named(band)} since {band.began_s:.2f} s' for band in active])}."
+    healed = {
+        band.healed_s: band
+        for band in recording.faults
+        if band.healed_s is not None and band.healed_s <= time_s and not band.refusal
+    }
+    if not healed:
+        return f"{moment}, no fault had begun."
+    return f"{moment}, no fault was on. The last one, {_named(healed[max(healed)])}, was healed at {max(healed):.2f} s."
+
+
+def _named(band: Band) -> str:
+    return f"{band.kind} {summary.where(band)}".rstrip()
+
+
 def _faults(recording: Recording, tried: int) -> str:
+    """Count the faults that took effect. A run that stops at a violation has not checked its last faults."""
     faults = recording.faults
     if not faults:
         return "No other fault was recorded." if tried else "No fault was recorded."
+    undecided = sum(band.fired is None for band in faults)
+    unchecked = f"The effect of {counted(undecided, 'fault')} was not checked." if undecided else ""
+    if undecided == len(faults):
+        return unchecked
+    checked = counted(len(faults) - undecided, "checked fault" if undecided else "fault")
     fired = Counter(band.category or band.kind for band in faults if band.fired)
     if not fired:
-        return f"Of {counted(len(faults), 'fault')}, none was seen to take effect."
+        return f"Of {checked}, none was seen to take effect. {unchecked}".rstrip()
     categories = [f"{category} ({count})" for category, count in fired.most_common()]
-    return f"{fired.total()} of {counted(len(faults), 'fault')} took effect: {_listed(categories)}."
+    return f"{fired.total()} of {checked} took effect: {_listed(categories)}. {unchecked}".rstrip()
 
 
 def _meaning(recording: Recording, tried: int) -> str:

@@ -5,7 +5,7 @@ from functools import partial
 from pathlib import Path
 
 from dkv_harness.errors import Refused
-from dkv_harness.report import logs, page, summary, text, theme
+from dkv_harness.report import elections, logs, page, summary, text, theme
 from dkv_harness.report.recording import FILES, Recording, parse
 
 PAGE = "report.html"
@@ -23,7 +23,9 @@ def write(run_directory: Path) -> Path:
         raise Refused(f"{run_directory} holds a load test, not a chaos run: its verdict is in its own {PAGE}")
     read = partial(_read, run_directory / "cluster" / "nodes")
     crashes = next(filter(None, (check.detail.get(logs.CRASH_OFFSETS) for check in recording.verdict.checks)), None)
-    recording = replace(recording, logs=logs.excerpt(recording.log_sizes, summary.moment_s(recording), read, crashes))
+    excerpt = logs.excerpt(recording.log_sizes, summary.moment_s(recording), read, crashes)
+    samples = elections.with_logged_leaders(recording.samples, excerpt.lines)
+    recording = replace(recording, logs=excerpt, samples=samples)
     for name, content in rendered(recording).items():
         (run_directory / name).write_text(content, "utf-8")
     return run_directory / PAGE

@@ -339,6 +339,7 @@ def _answer(recording: Recording) -> dict[str, Any]:
         "manifest": recording.manifest,
         "set_up": summary.set_up(recording),
         "steps": summary.steps(verdict),
+        "programs": summary.programs(verdict),
         "assumptions": [
             {"name": assumption.name, "held": assumption.held, "sentence": assumption.sentence}
             for assumption in verdict.assumptions

@@ -4,7 +4,6 @@ Latencies cover ``ok`` operations only: how long a client waits before it gives 
 """
 
 import bisect
-import itertools
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -14,6 +13,9 @@ from dkv_harness.history.operations import Operation
 from dkv_harness.history.records import FaultRecord, NodeSample, Phase
 from dkv_harness.report.operations import answered
 from dkv_harness.survey.survey import claimant_among
+
+IDLE_S = 2.0
+"""A longer time without an open operation is a pause of the load, as before the final reads."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +40,9 @@ class Band:
     refusal: str = ""
     description: str = ""
     category: str = ""
+
+    def is_on_at(self, time_s: float) -> bool:
+        return not self.refusal and self.began_s <= time_s and (self.healed_s is None or self.healed_s > time_s)
 
 
 def bands(records: Iterable[FaultRecord]) -> tuple[Band, ...]:
@@ -135,13 +140,30 @@ def availability(operations: Sequence[Operation]) -> float | None:
 
 
 def longest_silence(operations: Iterable[Operation], end_s: float) -> Gap:
-    """Return the longest interval in which no client got an answer.
+    """Return the longest interval in which clients asked, and none got an answer.
 
-    The intervals before the first answer and after the last answer count too.
+    It begins with an open operation, and ends with an answer or a pause of the load. An operation that never returned
+    is open until ``end_s``.
     """
-    answers = sorted(op.return_s for op in operations if answered(op) and op.return_s is not None)
-    edges = [0.0, *answers, max([end_s, *answers[-1:]])]
-    return max((Gap(*pair) for pair in itertools.pairwise(edges)), key=lambda gap: gap.length_s)
+    moments = []
+    for operation in operations:
+        return_s = max(end_s, operation.invoke_s) if operation.return_s is None else operation.return_s
+        moments += [(operation.invoke_s, False, False), (return_s, True, answered(operation))]
+    longest = Gap(0.0, 0.0)
+    open_count = 0
+    since_s = last_s = -math.inf
+    was_answered = False
+    for time_s, is_return, is_answer in sorted(moments):
+        if not open_count and (was_answered or time_s - last_s > IDLE_S):
+            since_s = time_s
+        if is_return and time_s - since_s > longest.length_s:
+            longest = Gap(since_s, time_s)
+        if is_answer:
+            since_s = time_s
+        open_count += -1 if is_return else 1
+        last_s = time_s
+        was_answered = is_answer
+    return longest
 
 
 def rounds(samples: Iterable[NodeSample]) -> list[list[NodeSample]]:

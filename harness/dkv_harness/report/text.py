@@ -77,6 +77,7 @@ def render(recording: Recording) -> str:
         *((f"sub-history of {check.name}", story(check)) for check in verdict.checks),
         *((f"operations related to {check.name}", _related(recording, check)) for check in verdict.checks),
         ("checks", _checks(verdict.checks)),
+        ("programs", table(summary.programs(verdict))),
         *lead_up(recording),
         ("details", [clean(f"{c.name}: {_detail(c)}") for c in verdict.checks if c.detail]),
         ("faults", faults(recording)),
@@ -239,7 +240,7 @@ def _last_faults(recording: Recording, moment_s: float) -> list[str]:
     begun = [band for band in recording.faults if band.began_s <= moment_s and not band.refusal]
     lines = []
     for place, band in enumerate(begun, -len(begun)):
-        is_on = band.healed_s is None or band.healed_s > moment_s
+        is_on = band.is_on_at(moment_s)
         if is_on or place >= -LAST_FAULTS:
             lines += _fault_lines(band, is_on=is_on)
     return lines
@@ -344,7 +345,7 @@ def render_junit(recording: Recording, plain: str) -> str:
     verdict = recording.verdict
     checks = verdict.checks or (Check(name="verdict", validity=verdict.validity, sentence=verdict.sentence),)
     facts = dict(summary.facts(recording))
-    name = f"chaos.{facts.get('system', 'unknown')}.{facts['workload']}"
+    name = f"chaos.{facts.get('system', 'unknown')}.{recording.header.workload}"
     count = [check.validity for check in checks]
     suite = ElementTree.Element(
         "testsuite",

@@ -6,7 +6,7 @@ A revision is the number that the system gives a write, and returns to the clien
 from collections.abc import Callable
 from typing import Final
 
-from dkv_harness.history.records import Check, Validity, declare_check
+from dkv_harness.history.records import NOT_APPLICABLE, Check, Validity, declare_check
 from dkv_harness.interfaces import Token
 
 ORDER = declare_check("revision order", "a write that begins after another was acknowledged has a higher revision")
@@ -82,4 +82,5 @@ class Order:
 
     def check(self) -> Check:
         """Return the check for all writes so far."""
-        return self.violation or Check(name=ORDER, validity=Validity.VALID, detail={"writes": self.writes})
+        detail = {"writes": self.writes} if self.writes > 1 else {NOT_APPLICABLE: "no two writes had a revision"}
+        return self.violation or Check(name=ORDER, validity=Validity.VALID, detail=detail)

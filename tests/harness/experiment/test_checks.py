@@ -260,3 +260,7 @@ def test_an_operation_type_that_is_never_answered_is_reported_as_not_tested(
     check = checks.worked(events, 20, 300)
     assert check.validity is validity
     assert check.sentence.startswith("cas was not tested") == (validity is Validity.UNKNOWN)
+
+
+def test_a_run_without_faults_does_not_claim_that_they_were_felt() -> None:
+    assert [bool(checks.harmed(due, due).why_not_run) for due in (0, 1)] == [True, False]

@@ -54,7 +54,7 @@ def test_an_experiment_runs_all_checks_by_default(tmp_path: Path) -> None:
 def test_a_skipped_check_is_not_run_and_is_listed_with_its_reason(tmp_path: Path) -> None:
     assert conducted(tmp_path / "all", FakeSystem(3, 0, ["grudge"])).sentence.startswith("gossip converges: ")
     verdict = conducted(tmp_path / "less", FakeSystem(3, 0, ["grudge"]), {"gossip converges": "too slow"})
-    assert verdict.sentence == f"{len(verdict.checks) - 1} checks found nothing wrong"
+    assert verdict.sentence == f"{sum(not check.why_not_run for check in verdict.checks)} checks found nothing wrong"
     assert (verdict.checks[-1].name, verdict.checks[-1].detail) == ("gossip converges", {"not applicable": "too slow"})
 
 
@@ -113,3 +113,12 @@ def test_a_command_logs_every_unhandled_error_except_those_of_a_node_that_dies_d
     run_to_end(work())
     logged = [record.getMessage() for record in caplog.records if record.exc_info and record.exc_info[1] is error]
     assert logged == [message] * is_logged
+
+
+@pytest.mark.parametrize(
+    ("nodes", "of_one_node"),
+    [(3, set()), (1, {"election safety", "equal digests", "equal voters", "gossip converges"})],
+)
+def test_a_check_that_had_nothing_to_judge_counts_as_not_run(tmp_path: Path, nodes: int, of_one_node: set[str]) -> None:
+    not_run = {check.name for check in conducted(tmp_path, FakeSystem(nodes)).checks if check.why_not_run}
+    assert not_run - {"committed prefix"} == {"acknowledged exactly once", "leader completeness", *of_one_node}

@@ -136,3 +136,21 @@ def test_committed_entries_are_reported_as_lost_only_if_no_majority_has_applied_
     violation = invariants.violations[PRESERVED]
     assert violation.sentence.endswith(finding)
     assert Known(name="old", checks=(PRESERVED,), sentence="committed entries are gone").covers(violation)
+
+
+@pytest.mark.parametrize(
+    ("samples", "last", "not_run"),
+    [
+        (HEALTHY, LAST, set()),
+        (HEALTHY, [], {PRESERVED}),
+        (HEALTHY[:3], LAST, {COMPLETE}),
+        (HEALTHY[:1], LAST, {ELECTION, COMPLETE, PREFIX}),
+    ],
+)
+def test_an_invariant_without_samples_to_compare_counts_as_not_run(samples, last, not_run) -> None:
+    invariants = Invariants()
+    for each, life in samples:
+        invariants.feed(each, life)
+    if last:
+        invariants.finish(last)
+    assert {check.name for check in invariants.checks() if check.why_not_run} == not_run

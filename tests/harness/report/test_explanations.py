@@ -15,7 +15,8 @@ from dkv_harness.faults.plan.workloads import REPLIES
 from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import Operation
 from dkv_harness.history.records import CLAIMS, Check, Validity
-from dkv_harness.report import account, text
+from dkv_harness.report import account, page, summary, text
+from dkv_harness.report.evidence import ONSET
 from dkv_harness.report.recording import parse
 from dkv_harness.report.statistics import Band
 
@@ -119,3 +120,32 @@ def test_a_report_of_failed_replies_does_not_say_that_there_was_no_fault():
         "No other fault was recorded.",
         "Each answer was one that a single server could have given, but no fault of the nodes tested that.",
     ]
+
+
+CUT = Band(1, "isolate-leader", 0.5, 0.5, None, links=(("n1", "n2"), ("n2", "n1")))
+KILL = Band(2, "kill", 0.25, 0.25, 0.75, nodes=("n3",), fired=True)
+UNCHECKED = "The effect of 1 fault was not checked."
+
+
+@pytest.mark.parametrize(
+    ("faults", "detail", "told"),
+    [
+        ([CUT], {}, f"At the violation (1.00 s), 1 fault was on: isolate-leader n1 ↔ n2 since 0.50 s. {UNCHECKED}"),
+        ([KILL, CUT], {}, f"n2 since 0.50 s. 1 of 1 checked fault took effect: kill (1). {UNCHECKED}"),
+        ([replace(KILL, healed_s=2), CUT], {}, "2 faults were on: kill n3 since 0.25 s and isolate-leader"),
+        ([KILL], {}, "no fault was on. The last one, kill n3, was healed at 0.75 s."),
+        ([replace(CUT, began_s=2)], {ONSET: 1}, "At the onset of the violation (1.00 s), no fault had begun."),
+        ([replace(KILL, refusal="no node", fired=False)], {}, "no fault had begun. Of 1 fault, none was seen"),
+    ],
+)
+def test_a_red_report_begins_with_the_faults_that_were_on_at_the_violation(faults, detail, told):
+    verdict = checks.verdict([Check(name="own", validity=Validity.INVALID, time_s=1.0, detail=detail)], [], {})
+    assert told in " ".join(account.sentences(replace(parse("run", {}), faults=tuple(faults), verdict=verdict)))
+
+
+def test_a_report_of_failed_replies_has_that_name_and_a_table_of_its_programs():
+    counts = {"planned": 28, "tried": 7, "conclusive": 5, "cancelled": 2}
+    statistics = {"covered": {"workloads": {"replies": 1}}, summary.PROGRAMS: {"scan": counts}}
+    recording = replace(parse("run", {}), verdict=checks.verdict([], [], statistics))
+    assert re.search(r"workload +replies\n.*scan +7 of 28 +5 +2\n", text.render(recording), re.DOTALL)
+    assert page.document(recording)["answer"]["programs"][1:] == [("scan", "7 of 28", "5", "2")]

@@ -74,10 +74,22 @@ def test_availability_is_the_share_of_operations_that_were_answered(
     assert statistics.availability(told) == expected
 
 
-def test_the_longest_gap_without_a_success_includes_the_start_and_end_of_the_run() -> None:
-    told = [operation(0, 1.0), operation(1, 1.5), operation(2, 4.0, EventType.INFO)]
-    assert statistics.longest_silence(told, 5.0) == Gap(1.5, 5.0)
-    assert statistics.longest_silence([], 5.0) == Gap(0.0, 5.0)
+@pytest.mark.parametrize(
+    ("told", "gap"),
+    [
+        ([], Gap(0, 0)),
+        ([operation(0, 1), operation(1, 1.5)], Gap(0, 1)),
+        ([operation(0, 0.5), operation(20, 20.25)], Gap(0, 0.5)),
+        ([operation(0, 1), operation(2, 4, EventType.INFO)], Gap(2, 4)),
+        ([operation(0, 1), operation(0.5, 9)], Gap(1, 9)),
+        ([operation(0, 1), operation(2, None, EventType.INFO)], Gap(2, 30)),
+        ([operation(1, 1.1, EventType.FAIL), operation(2, 2.1, EventType.FAIL), operation(3, 3.1)], Gap(1, 3.1)),
+        ([operation(1, 2, EventType.FAIL), operation(20, 20.1)], Gap(1, 2)),
+    ],
+    ids=["none", "idle end", "final reads", "timeout", "overlap", "open", "refusals", "refusal before a pause"],
+)
+def test_a_silence_lasts_only_while_clients_ask(told: list[Operation], gap: Gap) -> None:
+    assert statistics.longest_silence(told, 30) == gap
 
 
 def look(time_s: float, *claims: tuple[str, str, int]) -> list[NodeSample]:

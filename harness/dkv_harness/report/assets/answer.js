@@ -80,6 +80,11 @@ function steps() {
   return lines.length ? element('section', {}, element('h2', {}, 'Steps'), element('div.scroll', {}, element('pre', {}, lines.join('\n')))) : '';
 }
 
+function programTable() {
+  const [head, ...rows] = told.answer.programs;
+  return head ? element('section.programs', {}, element('h2', {}, 'Programs'), table(head, rows, ['name', 'number', 'number', 'number'])) : '';
+}
+
 function faultTable(show) {
   if (!told.faults.length) return '';
   const rows = told.faults.map((fault, k) => {

@@ -205,7 +205,7 @@ const stories = told.stories.map((story) => element('section', {},
       `from ${moment(story.operations[0].began_s, 1e-3)}; moments in their order, not to scale`)),
   story === told.stories[0] ? '' : element('p', {}, told.answer.checks[story.check].sentence),
   storyOf(story)));
-page.append(answer(jumps), assumptions(), ...stories, ...lastOperations(), steps(), checks(showCheck),
+page.append(answer(jumps), assumptions(), ...stories, ...lastOperations(), steps(), checks(showCheck), programTable(),
   recorded ? instrument : element('p.quiet', {}, 'Nothing was recorded: no operation, no fault, no poll of a node.'), faultTable(showFault),
   element('div.pair', {}, latencyTable(), setUp()), tip);
 
