@@ -76,7 +76,7 @@ class Calling(SideClient):
 def test_a_foreign_error_of_a_client_is_a_violation_with_a_report(tmp_path):
     verdict, _ = run_with(Calling(BrokenClient().get), tmp_path)
     assert verdict.validity is Validity.INVALID
-    assert verdict.sentence.startswith("client errors: BrokenClient.get raised KeyError('lost')")
+    assert verdict.sentence.startswith("client results: BrokenClient.get raised KeyError('lost')")
     files.write(tmp_path)
     assert 'raise KeyError("lost")' in (tmp_path / files.TEXT).read_text("utf-8")
 

@@ -13,12 +13,14 @@ from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar, copy_context
 from functools import partial
+from operator import methodcaller
 from typing import Any
 
 from dkv.client import AsyncClient, Client, DkvError, Event
 from dkv_harness.cluster.access.exchange import Credentials
 from dkv_harness.interfaces import Version
 from dkv_harness.systems.clients.dkv_client import as_outcome
+from dkv_harness.systems.clients.dkv_defects import check_result
 
 _caller: ContextVar[DefaultClient] = ContextVar("caller")
 """The ``DefaultClient`` whose operation the current task or thread is running."""
@@ -64,24 +66,25 @@ class DefaultClient:
         self._thread = ThreadPoolExecutor(1, "client") if blocks else None
 
     async def read(self, key: str) -> Version:
-        row = await self._do(lambda client: client.get_row(key))
+        row = await self._do("get_row", key)
         return Version(None, 0) if row is None else Version(row.value, row.revision)
 
     async def write(self, key: str, value: str) -> Version:
-        return Version(value, await self._do(lambda client: client.set(key, value)))
+        return Version(value, await self._do("set", key, value))
 
     async def cas(self, key: str, expected: Version, value: str) -> Version:
-        return Version(value, await self._do(lambda client: client.set(key, value, cas=expected.token)))
+        return Version(value, await self._do("set", key, value, cas=expected.token))
 
     async def delete(self, key: str) -> bool | None:
-        return bool(await self._do(lambda client: client.delete(key)))
+        return bool(await self._do("delete", key))
 
     async def close(self) -> None:
         if self._thread is not None:
             self._thread.shutdown(wait=False)  # A cancelled call runs on until the client's timeout ends it.
         await self._shared.release()
 
-    async def _do(self, call: Callable[[AsyncClient | Client], Any]) -> Any:
+    async def _do(self, method: str, *arguments: Any, **options: Any) -> Any:
+        call = methodcaller(method, *arguments, **options)
         _caller.set(self)
         if self._thread is None:
             answer: Awaitable[Any] = call(self._shared.asynchronous)
@@ -89,6 +92,8 @@ class DefaultClient:
             in_context = partial(copy_context().run, call, self._shared.blocking)
             answer = asyncio.get_running_loop().run_in_executor(self._thread, in_context)
         try:
-            return await answer
+            result = await answer
         except DkvError as error:
             raise as_outcome(error, self.node) from error
+        check_result(method, result)
+        return result

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from urllib.parse import unquote
 
 from dkv.client.requests.protocol import Request
-from dkv_harness.workloads.client_defects import leaves
+from dkv_harness.systems.clients.dkv_defects import leaves
 from dkv_harness.workloads.owners.caller import TIMEOUT_S, Caller
 from dkv_harness.workloads.owners.model.notes import Note, shown
 from dkv_harness.workloads.owners.model.promises import Broken, Promise, Tally, judging_errors

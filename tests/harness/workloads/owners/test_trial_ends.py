@@ -118,7 +118,7 @@ def replies(monkeypatch):
         (calling("get", math.inf), CallPromise.TIMEOUT, "FakeClient.get(inf,) was still open 10 s after its timeout"),
         (in_block(exit_s=math.inf), CallPromise.TIMEOUT, "leaving a block was still open"),
         (in_block(entry_s=math.inf), CallPromise.TIMEOUT, "entering a block was still open"),
-        (calling("delete"), CallPromise.ERRORS, "FakeClient.delete raised KeyError('lost')"),
+        (calling("delete"), CallPromise.RESULTS, "FakeClient.delete raised KeyError('lost')"),
         (calling("set"), CallPromise.RESULTS, "set returned 'no revision'"),
     ],
 )
@@ -161,6 +161,7 @@ def test_a_cancelled_trial_is_counted_and_a_call_past_its_timeout_is_named(repli
     assert check.validity is Validity.UNKNOWN
     assert check.detail == {"planned": 1, "tried": 0, "conclusive": 0, "cancelled": 1}
     assert tested.exercised().programs == {"own": check.detail}
+    assert not tested.exercised().inconclusive
     assert ("past its timeout" in check.sentence) is may_hang
 
 

@@ -15,7 +15,7 @@ from dkv_harness.cluster.applications.links import Links
 from dkv_harness.cluster.applications.translation import ReplyPart
 from dkv_harness.cluster.definitions.application_faults import CUT, LOSE_REPLIES
 from dkv_harness.runtime.terminal import shortened
-from dkv_harness.workloads.client_defects import leaves
+from dkv_harness.systems.clients.dkv_defects import check_result, leaves
 from dkv_harness.workloads.owners.model.notes import SHOWN_CHARS_MAX, Note
 from dkv_harness.workloads.owners.model.promises import (
     AnyPromise,
@@ -24,7 +24,6 @@ from dkv_harness.workloads.owners.model.promises import (
     Promise,
     ServicePromise,
     Tally,
-    judge_result,
     judging_errors,
 )
 from dkv_harness.workloads.owners.replies import judges
@@ -160,7 +159,7 @@ class Bench(Script):
         sent_s = self.clock()
         result = await method(*arguments, **options)
         self.session.note(sent_s, f"the rival's {method.__name__}{arguments}", repr(result))
-        judge_result(method.__name__, result)
+        check_result(method.__name__, result)
         return result
 
     def note(self, what: str, happens: str) -> None:

@@ -87,7 +87,7 @@ class Replies(Scripted):
             return replace(self._violation, detail=self._violation.detail | counts)
         sentence = "{tried} of {planned} trials were tried".format_map(counts) + self._inconclusive()
         if counts["cancelled"]:
-            sentence += f", and {counts['cancelled']} more did not end in time"
+            sentence += f", and {counts['cancelled']} more were cancelled"
         if self._uncounted:
             sentence += f", and the replies of these were not counted: {', '.join(t.name for t in self._uncounted)}"
         doubt = ""
@@ -186,7 +186,8 @@ class Replies(Scripted):
         await bench.run(self._ended)
         findings = bench.findings
         self._promises.update({f"{promise} ({trial.client})": count for promise, count in findings.counts.items()})
-        self._reasons.update(findings.inconclusive)
+        if not bench.is_cancelled:
+            self._reasons.update(findings.inconclusive)
         if findings.broken is not None and self._violation is None:
             self._report_trial(bench, findings.broken)
             self._ended.set()

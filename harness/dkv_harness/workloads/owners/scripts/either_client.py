@@ -17,7 +17,8 @@ from itertools import islice
 from typing import Any
 
 from dkv.client import AsyncClient, Client, DkvError, LockLost, WatchEvent
-from dkv_harness.workloads.owners.model.promises import ServicePromise, judge_result, judged_event
+from dkv_harness.systems.clients.dkv_defects import check_result
+from dkv_harness.workloads.owners.model.promises import ServicePromise, judged_event
 from dkv_harness.workloads.owners.scripts.calling_thread import CallingThread, in_own_thread
 from dkv_harness.workloads.owners.session import Session
 
@@ -76,13 +77,16 @@ class EitherClient:
 
     async def take(self, items: Any, count: int) -> list[Any]:
         """Return up to ``count`` items of a scan or a watch."""
+        taken: list[Any] = []
         with self._calling(f"reading from {type(items).__name__}", count * CLIENT_TIMEOUT_S):
             if self._blocks:
-                return list(await self._in_thread(lambda: [*islice(items, count)]))
-            taken: list[Any] = []
-            while len(taken) < count and (item := await anext(items, None)) is not None:
-                taken.append(item)
-            return taken
+                taken += await self._in_thread(lambda: [*islice(items, count)])
+            else:
+                while len(taken) < count and (item := await anext(items, None)) is not None:
+                    taken.append(item)
+        for item in taken:
+            check_result("next", item)
+        return taken
 
     async def next_event(self, watch: Any) -> WatchEvent:
         """Return the next event of a watch that has no timeout. A blocking watch waits in a thread of its own."""
@@ -150,7 +154,7 @@ class EitherClient:
             session.note(sent_s, asked, f"raises {type(error).__name__}")
             raise
         session.note(sent_s, asked, repr(result))
-        judge_result(call.func.__name__, result)
+        check_result(call.func.__name__, result)
         return result
 
     async def _cancellably(self, submit: Submit, call: Callable[[], Any]) -> Any:

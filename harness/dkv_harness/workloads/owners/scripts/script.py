@@ -14,7 +14,7 @@ from typing import Any
 from dkv.client import AsyncClient, Client, DkvError
 from dkv.client.requests.protocol import Request
 from dkv_harness.cluster.applications.links import Links
-from dkv_harness.workloads.client_defects import leaves
+from dkv_harness.systems.clients.dkv_defects import leaves
 from dkv_harness.workloads.owners.caller import TIMEOUT_S
 from dkv_harness.workloads.owners.model.lifetime import LATE_S, ROUNDING_S, Lifetime
 from dkv_harness.workloads.owners.model.promises import AnyPromise, Promise

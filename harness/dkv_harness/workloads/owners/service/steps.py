@@ -7,6 +7,7 @@ state names its step, and no mixture of two states is itself a state.
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from dkv_harness.systems.clients.dkv_defects import check_result
 from dkv_harness.workloads.owners.model.promises import ServicePromise, Tally
 
 Snapshot = Mapping[str, str | bytes]
@@ -63,6 +64,7 @@ class Shown:
 
     def see(self, snapshot: Snapshot) -> None:
         """Raises ``Broken`` if the snapshot is no state of the keys, or is older than the last one."""
+        check_result("snapshot", snapshot)
         number = snapshot.get(self.steps.key)
         step = int(number) if isinstance(number, str) and number.isdecimal() else -1
         has_existed = 0 <= step <= self.steps.sent and snapshot == self.steps.state(step)

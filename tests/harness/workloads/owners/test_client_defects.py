@@ -5,7 +5,8 @@ import errno
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from dkv_harness.workloads import client_defects
+from dkv_harness.systems.clients import dkv_defects
+from dkv_harness.systems.clients.dkv_default_clients import DefaultClient
 from dkv_harness.workloads.owners.model.promises import Broken, CallPromise, Promise, ServicePromise
 from dkv_harness.workloads.owners.model.timeline import Timeline
 from dkv_harness.workloads.owners.scripts.either_client import EitherClient
@@ -55,7 +56,7 @@ def raised_by(call, *arguments):
 )
 def test_a_client_may_raise_only_dkvs_errors_and_those_of_an_exhausted_machine(method, error, is_wrong):
     raised = raised_by(getattr(Raising(), method), error.with_traceback(None))
-    check = client_defects.wrong_error(BaseExceptionGroup("", [ValueError(), BaseExceptionGroup("", [raised])]))
+    check = dkv_defects.violation_of(BaseExceptionGroup("", [ValueError(), BaseExceptionGroup("", [raised])]))
     assert (check and check.sentence) == (
         f"Raising.{method} raised {error!r}, which is no DkvError" if is_wrong else None
     )
@@ -63,10 +64,10 @@ def test_a_client_may_raise_only_dkvs_errors_and_those_of_an_exhausted_machine(m
 
 @pytest.mark.parametrize(
     "call",
-    [lambda: rejection(None), lambda: Raising().get(), lambda: Raising().calling_back(client_defects._first_argument)],
+    [lambda: rejection(None), lambda: Raising().get(), lambda: Raising().calling_back(dkv_defects._first_argument)],
 )
 def test_a_bug_of_the_testbed_is_not_blamed_on_the_client(call):
-    assert client_defects.wrong_error(raised_by(call)) is None
+    assert dkv_defects.violation_of(raised_by(call)) is None
 
 
 @pytest.mark.parametrize(
@@ -81,7 +82,11 @@ def test_a_bug_of_the_testbed_is_not_blamed_on_the_client(call):
     ],
 )
 def test_a_client_returns_the_types_of_its_manual(method, right, wrong):
-    assert [result for result in (*right, *wrong) if client_defects.wrong_result(method, result)] == wrong
+    for result in right:
+        dkv_defects.check_result(method, result)
+    for result in wrong:
+        check = dkv_defects.violation_of(raised_by(dkv_defects.check_result, method, result))
+        assert check.sentence == f"a client's {method} returned {result!r}"
 
 
 @pytest.mark.asyncio
@@ -92,7 +97,7 @@ async def test_a_script_reports_a_clients_foreign_error():
 
     session = session_with(Mock())
     await Script(session, Mock()).perform(steps)
-    assert session.shared.report.call_args.args[0].promise is CallPromise.ERRORS
+    assert session.shared.report.call_args.args[0].promise is CallPromise.RESULTS
 
 
 @pytest.mark.asyncio
@@ -103,9 +108,9 @@ async def test_an_owners_watch_that_ends_without_an_error_is_a_violation(item, p
     session = session_with(Mock())
     client = Mock(watch=lambda *_: Mock(__anext__=AsyncMock(side_effect=[item]), aclose=AsyncMock()))
     watcher = Watcher(session, Timeline(session.shared.tally), client, "own/", "steady", is_key=False)
-    with pytest.raises(Broken) as raised:
+    with session.reporting():
         await watcher.follow(None)
-    assert raised.value.promise is promise
+    assert session.shared.report.call_args.args[0].promise is promise
 
 
 @pytest.mark.asyncio
@@ -113,3 +118,18 @@ async def test_a_blocking_watch_that_ends_without_an_error_is_a_violation():
     with pytest.raises(Broken, match="ended without an error") as raised:
         await EitherClient(Raising()).next_event(iter(()))
     assert raised.value.promise is ServicePromise.WATCH_CATCHES_UP
+
+
+@pytest.mark.asyncio
+async def test_a_scan_that_yields_no_item_is_a_violation():
+    client = EitherClient(Raising())
+    with pytest.raises(dkv_defects.WrongResult, match="next returned 7"):
+        await client.take(iter(["key", 7]), 2)
+    await client.close()
+
+
+@pytest.mark.asyncio
+async def test_the_workload_client_judges_results_too():
+    shared = Mock(asynchronous=Mock(get_row=AsyncMock(return_value="no row")))
+    with pytest.raises(dkv_defects.WrongResult, match="get_row returned 'no row'"):
+        await DefaultClient(shared, blocks=False).read("key")

@@ -15,7 +15,7 @@ from dkv.client import DkvError
 from dkv.client.watches.watch_aio import AsyncWatch
 from dkv_harness.history.records import Check, Validity, declare_check
 
-NAME = declare_check("client errors", "dkv's Python clients raise only the errors of their manual")
+NAME = declare_check("client results", "dkv's Python clients raise and return only what their manual says")
 PUBLIC_CLASSES = (
     *(client.Client, client.Scan, client.Watch, client.Mirror, client.Lock, client.Ephemeral),
     *(client.AsyncClient, client.AsyncScan, AsyncWatch, client.AsyncMirror, client.AsyncLock, client.AsyncEphemeral),
@@ -37,24 +37,31 @@ RESULTS: Mapping[str, type | UnionType] = {
     "commit": client.TxnResult,
     "lock_state": client.LockState,
     "leader": client.Holder | None,
+    "snapshot": Mapping,
+    "watch": client.WatchEvent,
+    "next": client.Item | client.WatchEvent | str,
 }
-"""What the manual lets each method return that the scripts call. ``leader`` is that of an election."""
+"""What each method may return. ``leader`` is an election's, ``watch`` means an event, and ``next`` any item."""
 
 
-def wrong_result(method: str, result: object) -> str:
-    """Return the message of the violation if ``method`` may never return ``result``, and otherwise ""."""
+class WrongResult(Exception):
+    """A client has returned something that its manual excludes."""
+
+
+def check_result(method: str, result: object) -> None:
+    """Raise ``WrongResult`` if ``method`` may never return ``result``."""
     is_right = isinstance(result, RESULTS.get(method, object))
     if method == "batch" and isinstance(result, list):
         is_right = all(isinstance(answer, client.Answer | DkvError) for answer in result)
-    return "" if is_right else f"{method} returned {result!r:.300}"
+    if not is_right:
+        raise WrongResult(f"a client's {method} returned {result!r:.300}")
 
 
-def wrong_error(error: BaseException) -> Check | None:
-    """Return the violation if a client has raised ``error``, or an error of that group, against its manual."""
+def violation_of(error: BaseException) -> Check | None:
+    """Return the violation if ``error``, or an error of that group, shows that a client has broken these rules."""
     for leaf in leaves(error):
-        if not _is_allowed(leaf) and (method := _client_method(leaf)):
+        if sentence := _objection(leaf):
             lines = "".join(traceback.format_exception(leaf, chain=False)).splitlines()
-            sentence = f"{method} raised {leaf!r:.300}, which is no DkvError"
             return Check(name=NAME, validity=Validity.INVALID, sentence=sentence, last_operations=tuple(lines))
     return None
 
@@ -66,6 +73,14 @@ def leaves(error: BaseException) -> Iterator[BaseException]:
             yield from leaves(each)
     else:
         yield error
+
+
+def _objection(error: BaseException) -> str:
+    if isinstance(error, WrongResult):
+        return str(error)
+    if not _is_allowed(error) and (method := _client_method(error)):
+        return f"{method} raised {error!r:.300}, which is no DkvError"
+    return ""
 
 
 def _is_allowed(error: BaseException) -> bool:
