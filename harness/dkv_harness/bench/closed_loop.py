@@ -9,10 +9,12 @@ import asyncio
 import itertools
 import os
 import pkgutil
+import ssl
 import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from pathlib import Path
 from typing import Any, cast
 
 import msgspec
@@ -24,6 +26,7 @@ from dkv_harness.bench.wires.wire import FAILED, Wire
 from dkv_harness.cluster.processes.child_process import Parent
 from dkv_harness.generators.dialects import Request
 from dkv_harness.generators.link import CONNECT_S, DIALLING_MAX
+lazy from dkv.runtime.certificates import trusting
 
 NAME = "closed loop of dkv-harness"
 LAST_ANSWERS_S = 10.0
@@ -46,6 +49,8 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
     order: Sequence[int]
     duration_s: float
     once: bool
+    ca: str | None = None
+    """The path of the CA certificate to trust, or None to connect without TLS."""
 
 
 async def load(
@@ -57,10 +62,12 @@ async def load(
     duration_s: float,
     *,
     once: bool = False,
+    ca: Path | None = None,
 ) -> LoadResult:
     """Run the load in another process, and return its result. Raises HarnessError.
 
-    The connections are spread over the addresses, and the requests in flight over the connections.
+    The connections are spread over the addresses, and the requests in flight over the connections. With ``ca``, they
+    use TLS and trust that CA certificate.
     """
     assert 0 < connections <= in_flight, f"{in_flight} requests on {connections} connections"
     job = Job(
@@ -72,6 +79,7 @@ async def load(
         order=traffic.order,
         duration_s=duration_s,
         once=once,
+        ca=None if ca is None else str(ca),
     )
     return await generator_process.run(_generate, job, duration_s)
 
@@ -159,14 +167,23 @@ class ClosedLoop:
         loop = asyncio.get_running_loop()
         kind: type[Wire[Any]] = pkgutil.resolve_name(job.wire)
         prepared = {address: [kind.prepare(each, address) for each in job.requests] for address in job.addresses}
+        tls = _tls_context(job.ca, kind)
         for number, address in zip(range(job.connections), itertools.cycle(job.addresses)):
             host, _, port = address.rpartition(":")
             connections.append(_Connection(self, kind(address, os.getpid() << 16 | number), prepared[address]))
-            await loop.create_connection(lambda: connections[-1], host, int(port))
+            await loop.create_connection(lambda: connections[-1], host, int(port), ssl=tls)
             connections[-1].send(0 if job.once else 1, time.monotonic_ns())
             if len(connections) % DIALLING_MAX == 0:
                 await _wait_idle(connections[-DIALLING_MAX:])
         await _wait_idle(connections)
+
+
+def _tls_context(ca: str | None, wire: type[Wire[Any]]) -> ssl.SSLContext | None:
+    if ca is None:
+        return None
+    context = trusting(ca)
+    context.set_alpn_protocols(wire.alpn_protocols)
+    return context
 
 
 async def _wait_idle(connections: Sequence[_Connection]) -> None:

@@ -154,6 +154,8 @@ class Plan:
     """Creates a cluster, not yet started, from a system's name, a directory and a number of nodes."""
     manifest: Mapping[str, Any]
     """The manifest's fields that depend on the kind of run."""
+    handicaps: Sequence[str] = ()
+    """A warning for each system that cannot be run at its full speed."""
 
 
 def _programs(options: Mapping[str, Any]) -> Programs:
@@ -163,6 +165,7 @@ def _programs(options: Mapping[str, Any]) -> Programs:
         port_offset=options["port_offset"],
         builds=builds(options["build"]),
         hosts=options["hosts"],
+        tls=options["tls"],
     )
 
 
@@ -184,7 +187,8 @@ def _comparison_plan(options: Mapping[str, Any]) -> Plan:
     if not cells and not groups:
         raise UsageError("nothing to measure: give --matrix, or --figures, or both")
     manifest = {"versions": {"dkv": dkv.BUILD, "python": platform.python_version()}}
-    return Plan(systems, missing, cells, groups, partial(lineup.make, programs=programs), manifest)
+    make = partial(lineup.make, programs=programs)
+    return Plan(systems, missing, cells, groups, make, manifest, lineup.handicaps(systems, programs))
 
 
 def _sharding_plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
@@ -277,6 +281,29 @@ def _plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
     return _sharding_plan(options, given) if options["matrix"] == "shards" else _comparison_plan(options)
 
 
+TLS_MATRICES = ("quick", "ycsb", "full", "none")
+TLS_FIGURES = "overview"
+
+
+def _check_tls(options: Mapping[str, Any]) -> None:
+    """Raise UsageError unless all systems and load generators that the options select can use TLS."""
+    if options["matrix"] not in TLS_MATRICES:
+        raise UsageError(
+            f"--matrix {options['matrix']} cannot use TLS: leave out --tls, or choose a --matrix from "
+            f"{', '.join(TLS_MATRICES)}"
+        )
+    for name in chosen_figures(options["figures"]):
+        if name != TLS_FIGURES:
+            raise UsageError(f"--figures {name} cannot use TLS: leave out --tls, or give --figures {TLS_FIGURES}")
+    for system in lineup.chosen(options["against"]):
+        if system not in (wording.OURS, wording.ETCD_GRPC):
+            name = "etcd-json" if system == wording.ETCD_JSON else system
+            raise UsageError(
+                f"{name} cannot be measured with TLS: leave out --tls, or give --against {wording.ETCD_GRPC} or "
+                "--against none"
+            )
+
+
 SEEDS = 2**31
 OTHERS_PER_PROCESSOR = 0.5
 """The load average per CPU above which the machine counts as busy before a run."""
@@ -287,6 +314,10 @@ def bench(given: Sequence[str], *, as_json: bool, **options: Any) -> int:
     options.setdefault("tolerance", None)
     if options["tolerance"] is not None and "matrix" not in given:
         options["matrix"] = "builds"
+    if options["tls"]:
+        if "against" not in given:
+            options["against"] = wording.ETCD_GRPC
+        _check_tls(options)
     with hosts_with(options["round_trip_s"], options["flush_s"], _own_command()) as hosts:
         return _bench(_plan({**options, "hosts": hosts}, given), options, as_json)
 
@@ -301,6 +332,8 @@ def _bench(plan: Plan, options: Mapping[str, Any], as_json: bool) -> int:
         files.add("remarks", uncompiled)
     if options["round_trip_s"]:
         files.add("remarks", RELAY_COST)
+    for handicap in plan.handicaps:
+        files.add("remarks", handicap)
     stages = run.remaining(wanted, files.taken)
 
     def make(system: str, nodes: int, folder: str) -> Contender:
@@ -319,6 +352,7 @@ def _bench(plan: Plan, options: Mapping[str, Any], as_json: bool) -> int:
         with showing_progress(as_json=as_json) as progress:
             notes = (
                 *plan.missing,
+                *plan.handicaps,
                 *_load_warning(),
                 *inexact(link_s=options["round_trip_s"], flush_s=options["flush_s"]),
                 *_unsupported_cells(plan.cells, plan.systems),
@@ -424,12 +458,20 @@ def _conclude(out: Path, tolerance: float | None, as_json: bool) -> BenchExit:
     return BenchExit.DONE if tolerance is None else build_comparison.exit_code(rows)
 
 
+def _conditions(options: Mapping[str, Any]) -> str:
+    """Describe what two runs must share for ``--into`` and ``compare``, as in "TLS, flush 2 ms"."""
+    parts = ["TLS"] if options["tls"] else []
+    if delays := conditions_in(options):
+        parts.append(delays)
+    return ", ".join(parts)
+
+
 def _manifest(options: Mapping[str, Any], seed: int, plan: Plan) -> dict[str, Any]:
     return {
         "kind": "bench",
         **part(["dkv-harness"]),
         "seed": seed,
-        "conditions": conditions_in(options),
+        "conditions": _conditions(options),
         "systems": list(plan.systems),
         "missing": list(plan.missing),
         "matrix": options["matrix"],

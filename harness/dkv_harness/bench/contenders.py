@@ -25,7 +25,7 @@ import psutil
 from dkv_harness.bench import fairness
 from dkv_harness.bench.generator_process import LoadResult
 from dkv_harness.bench.traffic import Traffic, Values
-from dkv_harness.cluster.access.exchange import Unanswered, exchange
+from dkv_harness.cluster.access.exchange import ANONYMOUS, Credentials, Unanswered, exchange
 from dkv_harness.errors import NodeDied, Refused, Undecided
 from dkv_harness.generators.dialects import Dialect
 from dkv_harness.results.measurements import Cell
@@ -81,6 +81,8 @@ class Contender(ABC):
     durability: str
     """A description of which failures an acknowledged write survives."""
     dialect: Dialect
+    credentials: Credentials = ANONYMOUS
+    """Names the CA certificate to trust, if the cluster uses TLS."""
     batch_max: ClassVar[int]
     """The most sets in one request when keys are preloaded."""
     connection_counts: ClassVar[Sequence[int]] = (ONE_EACH,)
@@ -240,7 +242,12 @@ class Contender(ABC):
 
 
 async def counted_at(
-    addresses: Sequence[str], name: str, labels: Sequence[str], without: Sequence[str] = ()
+    addresses: Sequence[str],
+    name: str,
+    labels: Sequence[str],
+    without: Sequence[str] = (),
+    *,
+    credentials: Credentials = ANONYMOUS,
 ) -> int | None:
     """Sum a counter over these nodes' ``/metrics``; None if a node lacks it. Raises HarnessError.
 
@@ -249,7 +256,7 @@ async def counted_at(
 
     def read(address: str) -> int | None:
         try:
-            page = exchange(address, "GET", "/metrics", timeout_s=METRICS_S).raw
+            page = exchange(address, "GET", "/metrics", timeout_s=METRICS_S, credentials=credentials).raw
         except Unanswered as error:
             raise Undecided(f"{address} did not return its metrics: {error}") from error
         return fairness.counter(page.decode(), name, labels, without)

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import re
+import ssl
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from dkv_harness.bench import closed_loop, openloop
@@ -10,7 +11,7 @@ from dkv_harness.bench.contenders import STATUS_S, Contender, Unmeasurable
 from dkv_harness.bench.generator_process import LoadResult
 from dkv_harness.bench.traffic import Traffic, Values, key
 from dkv_harness.bench.wires.http1 import Http1Wire
-from dkv_harness.cluster.access.exchange import Reply, Unanswered, exchange
+from dkv_harness.cluster.access.exchange import ANONYMOUS, Credentials, Reply, Unanswered, exchange
 from dkv_harness.cluster.startup import PROBE_KEY
 from dkv_harness.errors import HarnessError
 from dkv_harness.generators.dialects import NONE, Request
@@ -34,12 +35,12 @@ class HttpContender(Contender):
 
     def acknowledges(self, address: str, timeout_s: float = STATUS_S) -> bool:
         """Send one set, in a form that a follower accepts too, and return whether it was acknowledged."""
-        reply = ask(address, self.dialect.set(PROBE_KEY, "serving", anywhere=True), timeout_s)
+        reply = ask(address, self.dialect.set(PROBE_KEY, "serving", anywhere=True), timeout_s, self.credentials)
         return reply is not None and reply.status == 200
 
     def holds(self, address: str, key: str) -> bool:
         """Return whether a stale read finds the key. A missing key gives a 404."""
-        reply = ask(address, self.dialect.get(key, NONE))
+        reply = ask(address, self.dialect.get(key, NONE), credentials=self.credentials)
         return reply is not None and reply.status == 200
 
     def generator(self, cell: Cell, connections: int) -> str:
@@ -55,7 +56,9 @@ class HttpContender(Contender):
         await self.check_accepted(addresses, traffic)
         if cell.loop is Loop.OPEN:
             return await openloop.load(addresses, connections, traffic, duration_s, cell.offered_per_s)
-        return await closed_loop.load(Http1Wire, addresses, cell.connections, connections, traffic, duration_s)
+        return await closed_loop.load(
+            Http1Wire, addresses, cell.connections, connections, traffic, duration_s, ca=self.credentials.ca
+        )
 
     async def check_accepted(self, addresses: Sequence[str], traffic: Traffic) -> None:
         """Raise Unmeasurable unless each of these nodes accepts each kind of request."""
@@ -66,7 +69,7 @@ class HttpContender(Contender):
         first = [traffic.requests[index] for index in traffic.order[:TRIED_AMONG]]
         kinds = {_kind(request): request for request in reversed(first)}
         for request in kinds.values():
-            reply = ask(address, request)
+            reply = ask(address, request, credentials=self.credentials)
             if reply is None or reply.status != 200:
                 said = "nothing" if reply is None else f"{reply.status} {reply.body}"
                 asked = f"{request.method} {request.path} {request.body[:100]!r}"
@@ -85,7 +88,7 @@ class HttpContender(Contender):
         else:
             pairs = ([(name, values.of(name)) for name in chunk] for chunk in chunks)
             requests = (self.dialect.batch(each, anywhere=True) for each in pairs)  # the leader may change meanwhile
-        await fill(self.address(leader.name), requests)
+        await fill(self.address(leader.name), requests, self.credentials.context())
 
 
 def _kind(request: Request) -> tuple[str, bytes]:
@@ -93,11 +96,13 @@ def _kind(request: Request) -> tuple[str, bytes]:
     return request.path.partition("?")[0], verb[0] if verb else b""
 
 
-def ask(address: str, request: Request, timeout_s: float = STATUS_S) -> Reply | None:
+def ask(
+    address: str, request: Request, timeout_s: float = STATUS_S, credentials: Credentials = ANONYMOUS
+) -> Reply | None:
     """Send one request and return its reply, or None if there was none in time."""
     try:
         body = json.loads(request.body) if request.body else None
-        return exchange(address, request.method, request.path, body, timeout_s=timeout_s)
+        return exchange(address, request.method, request.path, body, timeout_s=timeout_s, credentials=credentials)
     except Unanswered:
         return None
 
@@ -114,20 +119,20 @@ PAUSE_S = 0.2
 """The pause before a refused request is sent again. Repeating a set does no harm."""
 
 
-async def fill(address: str, requests: Iterable[Request]) -> None:
+async def fill(address: str, requests: Iterable[Request], tls: ssl.SSLContext | None = None) -> None:
     """Send the requests over a few connections until each is acknowledged. Raises HarnessError if one never is."""
     left = iter(requests)
     try:
         async with asyncio.TaskGroup() as group:
             for _ in range(CONNECTIONS):
-                group.create_task(_work(address, left))
+                group.create_task(_work(address, left, tls))
     except* HarnessError as errors:
         raise errors.exceptions[0] from None
 
 
-async def _work(address: str, left: Iterator[Request]) -> None:
+async def _work(address: str, left: Iterator[Request], tls: ssl.SSLContext | None) -> None:
     answered: asyncio.Queue[tuple[int, bytes]] = asyncio.Queue(1)
-    link = await connect(address, lambda status, body: answered.put_nowait((status, body)), keep_bodies=True)
+    link = await connect(address, lambda status, body: answered.put_nowait((status, body)), keep_bodies=True, tls=tls)
     for request in left:
         await _until_acknowledged(request.encoded(address), link.send, answered)
     link.close()

@@ -145,6 +145,12 @@ class BenchCommand(click.Command):
 @click.option("--seed", type=int, help="The random seed (default: a new one, which is saved in the run's manifest).")
 @click.option("--etcd", metavar="PATH", help="The etcd to measure (default: the one on PATH).")
 @click.option("--node-command", help="The command that starts a node of dkv.")
+@click.option(
+    "--tls",
+    is_flag=True,
+    help="Use TLS for clients, and mutual TLS between nodes. Works with dkv, --build and etcd-grpc, which becomes the "
+    "default of --against; with the matrices quick, ycsb and full; and with --figures overview.",
+)
 @round_trip_option
 @flush_option
 @port_offset_option
@@ -160,6 +166,7 @@ def bench(context: click.Context, /, output: str | None, **options: Any) -> None
     Examples:
       dkv-harness bench
       dkv-harness bench --round-trip 1ms --flush 2ms
+      dkv-harness bench --tls --matrix none --figures overview
       dkv-harness bench --matrix events --events slow --against etcd,nats,zookeeper
       dkv-harness bench --matrix shards --only moves --only hot
       dkv-harness bench --against etcd,nats,zookeeper --matrix full --out results/evening

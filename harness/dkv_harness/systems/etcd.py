@@ -258,16 +258,17 @@ class Etcd(Adapter):
         "etcd was reached through its JSON gateway, which is slower than gRPC and lacks its keepalives: watches and "
         "waits for the lock stay at a paused node"
     )
+    scheme = "http"
 
     def command(self, node: Node, nodes: Sequence[Node]) -> list[str]:
-        clients = f"http://{node.address}"
-        peers = f"http://{node.peer_address}"
+        clients = f"{self.scheme}://{node.address}"
+        peers = f"{self.scheme}://{node.peer_address}"
         return [
             *self.program,
             *("--name", node.name, "--data-dir", node.data_dir),
             *("--listen-client-urls", clients, "--advertise-client-urls", clients),
             *("--listen-peer-urls", peers, "--initial-advertise-peer-urls", peers),
-            *("--initial-cluster", ",".join(f"{other.name}=http://{other.peer_address}" for other in nodes)),
+            *("--initial-cluster", ",".join(f"{other.name}={self.scheme}://{other.peer_address}" for other in nodes)),
             *("--initial-cluster-state", "new", "--logger", "zap", "--log-outputs", "stderr"),
             "--max-txn-ops=1024",  # As many as a batch of dkv, for floods. A setting comes later, and so overrides it.
             *(f"--{name.replace('_', '-')}={value}" for name, value in self.settings.items()),

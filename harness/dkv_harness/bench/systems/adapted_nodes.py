@@ -19,6 +19,7 @@ from dkv_harness.bench.http_contender import BATCH_BYTES_MAX
 from dkv_harness.bench.systems import adapted_load
 from dkv_harness.bench.traffic import Traffic, Values, key
 from dkv_harness.bench.wires.wire import Wire
+from dkv_harness.cluster.access.exchange import Credentials
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.configuration.spec import ClusterSpec
 from dkv_harness.errors import HarnessError
@@ -46,13 +47,23 @@ class AdaptedNodes(Contender):
     """
 
     def __init__(
-        self, name: str, adapter: Adapter, path: Path, count: int, port_offset: int = 0, hosts: Hosts = LOOPBACK
+        self,
+        name: str,
+        adapter: Adapter,
+        path: Path,
+        count: int,
+        port_offset: int = 0,
+        hosts: Hosts = LOOPBACK,
+        *,
+        tls: bool = False,
     ) -> None:
         self.name = name
         self.durability = adapter.durability
         self._adapter = adapter
-        spec = ClusterSpec(system=name, nodes=count, port_offset=port_offset, entry=hosts.entry)
+        spec = ClusterSpec(system=name, nodes=count, port_offset=port_offset, entry=hosts.entry, tls=tls)
         self.system = AdaptedSystem(adapter, RunDir(path), spec, kernel=hosts.kernel)
+        if tls:
+            self.credentials = Credentials(self.system.run_dir.authority)
 
     async def start(self) -> None:
         async def stopwatch(launched_s: float) -> None:
@@ -117,7 +128,9 @@ class AdaptedNodes(Contender):
         once: bool = False,
     ) -> LoadResult:
         if self.wire is not None:
-            return await closed_loop.load(self.wire, addresses, in_flight, connections, traffic, duration_s, once=once)
+            return await closed_loop.load(
+                self.wire, addresses, in_flight, connections, traffic, duration_s, once=once, ca=self.credentials.ca
+            )
         assert in_flight == connections, "an adapter needs one connection for each operation in flight"
         targets = [self._node_at(addresses[number % len(addresses)]) for number in range(connections)]
         return await adapted_load.load(self.name, self.system.layout, targets, traffic, duration_s, once=once)

@@ -6,6 +6,7 @@ from pathlib import Path
 from dkv_harness.bench.contenders import ONE_EACH, counted_at
 from dkv_harness.bench.hosts import LOOPBACK, Hosts
 from dkv_harness.bench.http_contender import HttpContender
+from dkv_harness.cluster.access.exchange import Credentials
 from dkv_harness.cluster.configuration.layout import ONE_GROUP, Layout
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.configuration.spec import ClusterSpec
@@ -32,6 +33,8 @@ class DkvNodes(HttpContender):
         port_offset: int = 0,
         layout: Layout = ONE_GROUP,
         hosts: Hosts = LOOPBACK,
+        *,
+        tls: bool = False,
     ) -> None:
         self.name = build.name
         self.build = build
@@ -42,11 +45,16 @@ class DkvNodes(HttpContender):
             layout=layout,
             fault_ports=False,
             entry=hosts.entry,
+            tls=tls,
         )
         self.system = DkvSystem(RunDir(path), spec, kernel=hosts.kernel)
+        if tls:
+            self.credentials = Credentials(self.system.run_dir.authority)
 
     async def served(self, addresses: Sequence[str]) -> int | None:
-        return await counted_at(addresses, "dkv_http_requests_total", ['code="200"'], OBSERVED)
+        return await counted_at(
+            addresses, "dkv_http_requests_total", ['code="200"'], OBSERVED, credentials=self.credentials
+        )
 
     async def start(self) -> None:
         """Start the cluster, and time its first write as ``dkv-harness up`` does, with the founding node first."""

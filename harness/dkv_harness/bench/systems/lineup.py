@@ -11,9 +11,11 @@ from dkv_harness.bench.hosts import LOOPBACK, Hosts
 from dkv_harness.bench.http_contender import HttpContender, ask
 from dkv_harness.bench.systems.adapted_nodes import AdaptedNodes
 from dkv_harness.bench.systems.dkv_nodes import DkvNodes
+from dkv_harness.bench.systems.tls_etcd import SHARED_PORT_COST, TlsEtcd, has_http_port
 from dkv_harness.bench.systems.zookeeper_nodes import ZooKeeperNodes
 from dkv_harness.bench.wires.grpc import EtcdGrpcDialect, GrpcWire
 from dkv_harness.bench.wires.nats import NatsDialect, NatsWire
+from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.processes.builds import Build, this_build
 from dkv_harness.errors import Refused
 from dkv_harness.generators.dialects import NONE, Dialect, EtcdDialect, ExampleDialect
@@ -40,12 +42,19 @@ class EtcdGrpcNodes(AdaptedNodes):
 
     def holds(self, address: str, key: str) -> bool:
         """Return whether a stale read finds the key. For a missing key, etcd answers 200 without ``kvs``."""
-        reply = ask(address, EtcdDialect().get(key, NONE))
+        reply = ask(self._http_address(address), EtcdDialect().get(key, NONE), credentials=self.credentials)
         return reply is not None and reply.status == 200 and bool(reply.body.get("kvs"))
 
     async def served(self, addresses: Sequence[str]) -> int | None:
         labels = ['grpc_code="OK"', 'grpc_service="etcdserverpb.KV"']
-        return await counted_at(addresses, "grpc_server_handled_total", labels)
+        http_addresses = [self._http_address(address) for address in addresses]
+        return await counted_at(http_addresses, "grpc_server_handled_total", labels, credentials=self.credentials)
+
+    def _http_address(self, address: str) -> str:
+        """Return where the node that serves gRPC at ``address`` has its JSON gateway and its metrics."""
+        if isinstance(self._adapter, TlsEtcd):
+            return self._adapter.http_address(self._node_at(address))
+        return address
 
 
 class EtcdNodes(HttpContender, EtcdGrpcNodes):
@@ -90,6 +99,8 @@ class Programs:
     port_offset: int = 0
     builds: tuple[Build, ...] = ()
     hosts: Hosts = LOOPBACK
+    tls: bool = False
+    """Whether clients and nodes use TLS. Only the builds of dkv and ``etcd-grpc`` support it."""
 
 
 TUNED: Mapping[str, type[AdaptedNodes]] = {
@@ -133,11 +144,24 @@ def make(system: str, path: Path, count: int, programs: Programs) -> Contender:
     """Create a cluster of ``system`` with ``count`` nodes, without starting it. Raises Refused."""
     for build in programs.builds:
         if build.name == system:
-            return DkvNodes(path, count, build, programs.port_offset, hosts=programs.hosts)
+            return DkvNodes(path, count, build, programs.port_offset, hosts=programs.hosts, tls=programs.tls)
     if system == OURS:
-        return DkvNodes(path, count, this_build(programs.node_command), programs.port_offset, hosts=programs.hosts)
+        build = this_build(programs.node_command)
+        return DkvNodes(path, count, build, programs.port_offset, hosts=programs.hosts, tls=programs.tls)
+    adapter = adapter_of(system, programs)
+    if programs.tls:
+        assert system == ETCD_GRPC, f"{system} cannot be measured with TLS"
+        secured = TlsEtcd(adapter, RunDir(path))
+        return EtcdGrpcNodes(system, secured, path, count, programs.port_offset, programs.hosts, tls=True)
     kind = TUNED.get(system, AdaptedNodes)
-    return kind(system, adapter_of(system, programs), path, count, programs.port_offset, programs.hosts)
+    return kind(system, adapter, path, count, programs.port_offset, programs.hosts)
+
+
+def handicaps(systems: Sequence[str], programs: Programs) -> list[str]:
+    """Return a warning for each of the installed ``systems`` that cannot be run at its full speed."""
+    if programs.tls and ETCD_GRPC in systems and not has_http_port(adapter_of(ETCD_GRPC, programs)):
+        return [SHARED_PORT_COST]
+    return []
 
 
 def chosen(against: str, builds: Iterable[Build] = ()) -> tuple[str, ...]:

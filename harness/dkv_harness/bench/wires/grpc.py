@@ -1,4 +1,4 @@
-"""Unary gRPC calls over HTTP/2 without TLS (RFC 9113), and the requests of etcd's service ``KV``. Pure.
+"""Unary gRPC calls over HTTP/2 (RFC 9113), and the requests of etcd's service ``KV``. Pure.
 
 Each call is one stream: the client sends headers and one message, and the server replies with headers, one message and
 trailers. A failed call has no message, so the outcome is known without decoding any header. Request headers are
@@ -81,7 +81,10 @@ FRAME_BYTES_MAX = 16_384
 OUR_WINDOW_BYTES = 1 << 30
 """Our flow-control window, so large that no reply ever waits for it."""
 POST_OVER_HTTP = b"\x83\x86"
-"""The headers ``:method: POST`` and ``:scheme: http``, as indices into HPACK's static table."""
+"""The headers ``:method: POST`` and ``:scheme: http``, as indices into HPACK's static table.
+
+etcd accepts this scheme over TLS too.
+"""
 FIRST_DYNAMIC_INDEX = 62
 
 
@@ -100,6 +103,8 @@ class _Unsent:
 
 class GrpcWire(Wire[tuple[str, bytes]]):
     """A gRPC connection. A prepared request is its path and its length-prefixed message. Replies come in any order."""
+
+    alpn_protocols = ("h2",)
 
     def __init__(self, address: str, number: int) -> None:
         super().__init__(address, number)

@@ -8,6 +8,7 @@ a request costs about a microsecond plus the system calls.
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Sequence
+from typing import ClassVar
 
 from dkv_harness.generators.dialects import Request
 
@@ -20,6 +21,8 @@ class Wire[Prepared](ABC):
 
     farewell = b""
     """The bytes to send before the connection is closed."""
+    alpn_protocols: ClassVar[tuple[str, ...]] = ()
+    """The protocol names to offer in a TLS handshake (RFC 7301)."""
 
     def __init__(self, address: str, number: int) -> None:
         self.replies = 0

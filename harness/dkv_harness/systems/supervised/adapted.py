@@ -10,6 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from dkv_harness.cluster import crashes, startup
+from dkv_harness.cluster.access import security
 from dkv_harness.cluster.configuration import ports, roster
 from dkv_harness.cluster.configuration.roster import HERE, Place, Places, Roster
 from dkv_harness.cluster.configuration.rundir import RunDir
@@ -61,7 +62,7 @@ CLOCKS = {WALL: Ability.WALL_CLOCK, MONOTONIC: Ability.CLOCK}
 def lay_out(
     adapter: Adapter, run_dir: RunDir, spec: ClusterSpec, places: Places = lambda _: HERE
 ) -> tuple[tuple[Node, ...], Roster, ports.Held]:
-    """Reserve ports and write the nodes' configuration files.
+    """Reserve ports and write the nodes' configuration files, and with ``spec.tls`` their certificates.
 
     Return the nodes as the adapter sees them, the roster from which a supervisor starts them, and the reserved ports.
     """
@@ -70,7 +71,7 @@ def lay_out(
     registry.check_count(name, type(adapter), count)
     held = ports.take(range(1, count + 1), spec.port_offset)
     try:
-        bare = roster.new_roster(count, held.offset, (name,), system=name, places=places)
+        bare = roster.new_roster(count, held.offset, (name,), system=name, places=places, tls=spec.tls)
         nodes = []
         members = []
         for number, member in enumerate(bare.nodes, 1):
@@ -78,6 +79,8 @@ def lay_out(
             home = run_dir.data(member.name).absolute()
             nodes.append(Node(number, places(number).host, its.rest, its.raft, its.fault, str(home)))
         run_dir.save(bare)
+        if spec.tls:
+            security.prepare(run_dir, bare)
         for node, member in zip(nodes, bare.nodes, strict=True):
             Path(node.data_dir).mkdir(mode=0o700, parents=True, exist_ok=True)
             for file, text in adapter.files(node, nodes).items():
