@@ -1,7 +1,8 @@
 """The README's table of speed: ``python -m tests.benchmarks.speed --out FOLDER``.
 
-It runs `dkv-harness bench --figures overview` on loopback and between zones, with the installed dkv and the etcd on
-PATH. With --plain, this checkout's source is measured too, on loopback. A site that FOLDER has is not measured again.
+It runs `dkv-harness bench --figures overview` on loopback, on loopback with TLS, and between zones, with the installed
+dkv and the etcd on PATH. With --plain, this checkout's source is measured too, on loopback. A site that FOLDER has is
+not measured again.
 """
 
 import argparse
@@ -16,12 +17,12 @@ from random import Random
 from dkv_harness.bench.summary import markdown_table
 from dkv_harness.results import recording, wording
 from dkv_harness.results.changes import MATTERS
-from dkv_harness.results.statistics import ROUNDS_WANTED, figure_ratios, of_median
+from dkv_harness.results.statistics import ROUNDS_WANTED, figure_pairs, figure_ratios, of_median, ratio
 from dkv_harness.results.wording import ETCD_GRPC, OURS
 
 from tests.paths import ROOT
 
-SITES = {"loopback": [], "zones": ["--round-trip", "1ms", "--flush", "2ms"]}
+SITES = {"loopback": [], "tls": ["--tls"], "zones": ["--round-trip", "1ms", "--flush", "2ms"]}
 ROWS = {
     "lone-set-mean": "Write latency, 1 client (mean, ms)",
     "lone-get-mean": "Read latency, 1 client (mean, ms)",
@@ -49,7 +50,14 @@ Each result is the median of its rounds, with 64 clients and 1 KiB values unless
 behind. ≈ marks a difference within the noise: it is under {matters:.0%}, or the ratio's confidence interval includes 1.
 
 {table}
-The command is `python -m tests.benchmarks.speed`. The runs [on loopback](loopback/summary.md), with {ours}, and
+In the next table, a ratio above 1 means that dkv is ahead. It is dkv's throughput over etcd's, or etcd's latency over
+dkv's. Each is the median of the rounds' own ratios, so it can differ from the ratio of the medians above.
+
+{ratio_table}
+Processor: {processor}.
+
+The command is `python -m tests.benchmarks.speed`. The runs [on loopback](loopback/summary.md), with {ours},
+[on loopback with TLS](tls/summary.md), with {ours_with_tls}, and
 [between zones](zones/summary.md), with {ours_in_zones}, have the ranges, the ratios with their intervals,
 and the machine.
 """
@@ -93,8 +101,22 @@ def median(figures):
 
 
 def marked(ours, theirs):
-    """Format dkv's median: with ≈ if the difference from etcd is within the noise, or else in bold if it is worse."""
-    text = median(ours)
+    """Format dkv's median, with its mark."""
+    return with_mark(median(ours), ours, theirs)
+
+
+def marked_ratio(ours, theirs):
+    """Format the median of the rounds' ratios, with its mark. A ratio above 1 means that dkv is ahead."""
+    if wording.figure_name(ours[0].name).more_is_better:
+        pairs = figure_pairs(ours, theirs)
+    else:
+        pairs = figure_pairs(theirs, ours)
+    value = statistics.median(ratio(*pair) for pair in pairs)
+    return with_mark(f"{value:.2f}", ours, theirs)
+
+
+def with_mark(text, ours, theirs):
+    """Return the text with ≈ if dkv's difference from etcd is within the noise, or else in bold if dkv is behind."""
     ratios = figure_ratios(ours, theirs)
     if ratios is None or abs(ratios.median - 1) < MATTERS or of_median(ratios.values, Random(0)).holds(1):
         return f"≈ {text}"
@@ -117,17 +139,41 @@ def table(runs):
     return markdown_table(head, rows)
 
 
+def ratio_table(runs):
+    head = ["", *(f" {site}" for site in runs)]
+    rows = []
+    for name, label in ROWS.items():
+        cells = [marked_ratio(rounds(run, OURS, name), rounds(run, ETCD_GRPC, name)) for run in runs.values()]
+        rows.append([without_unit(label), *cells])
+    return markdown_table(head, rows)
+
+
+def without_unit(label):
+    return label.replace(", ms)", ")").removesuffix(" (requests/s)")
+
+
+def processor(runs):
+    """Name the runs' CPU model, or each site's if they differ."""
+    models = {site: run.cpu_model or "not recorded" for site, run in runs.items()}
+    if len(set(models.values())) == 1:
+        return models["loopback"]
+    return "; ".join(f"{model} for `{site}`" for site, model in models.items())
+
+
 def page(runs):
     run = runs["loopback"]
     versions = run.manifest["versions"]
     return PAGE.format(
         ours=versions[OURS].partition(",")[0],
+        ours_with_tls=runs["tls"].manifest["versions"][OURS].partition(",")[0],
         ours_in_zones=runs["zones"].manifest["versions"][OURS].partition(",")[0],
         theirs=versions[ETCD_GRPC],
         our_rate=median(rounds(run, OURS, "busy-set-rate")),
         their_rate=median(rounds(run, ETCD_GRPC, "busy-set-rate")),
         matters=MATTERS,
         table=table(runs),
+        ratio_table=ratio_table(runs),
+        processor=processor(runs),
     )
 
 
