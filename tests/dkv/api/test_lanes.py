@@ -371,6 +371,16 @@ async def test_a_probe_leaves_its_connection_fast_and_open_unless_the_node_is_ne
     assert (b"Keep-Alive: pipeline=" in head, b"Connection: close" in head) == (is_kept, not is_kept)
 
 
+async def test_a_monitor_keeps_its_connection_although_the_node_is_nearly_full(start_edge: Any) -> None:
+    async with start_edge(limits=Limits(connections_max=1)) as edge:
+        reader, writer = await asyncio.open_connection("127.0.0.1", edge.port)
+        writer.write(request("GET", "/status"))
+        head = await reader.readuntil(b"\r\n\r\n")
+        lanes = edge.server._lanes
+        assert (len(lanes.open), len(lanes.probing), b"Connection: close" in head) == (1, 0, False)
+        writer.close()
+
+
 async def test_idle_connections_that_last_sent_a_probe_are_closed_to_make_room_for_clients(start_edge: Any) -> None:
     async def ask(path: str) -> tuple[asyncio.StreamReader, bytes]:
         reader, writer = await asyncio.open_connection("127.0.0.1", edge.port)
