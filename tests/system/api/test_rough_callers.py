@@ -21,7 +21,7 @@ pytestmark = pytest.mark.slow
 
 GET = b"GET /v1/kv/k HTTP/1.1\r\nHost: localhost\r\n\r\n"
 SET = b"PUT /v1/kv/k?raw HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nv"
-STATUS = b"GET /status HTTP/1.1\r\nHost: localhost\r\n\r\n"
+FOR_AIOHTTP = b"GET /hashkv HTTP/1.1\r\nHost: localhost\r\n\r\n"
 
 
 def connect(soak, port):
@@ -33,7 +33,7 @@ def test_a_client_that_pipelines_and_disconnects_causes_no_node_error(tmp_path):
     with soaking(tmp_path, 1, is_secured=False) as soak, soak.client() as client:
         soak.node.child.send_signal(signal.SIGSTOP)  # So the client is gone before the first reply.
         with connect(soak, "rest") as connection:
-            connection.sendall(GET + SET + STATUS)
+            connection.sendall(GET + SET + FOR_AIOHTTP)
         soak.node.child.send_signal(signal.SIGCONT)
         eventually(lambda: client.get("k"), "v")
         assert soak.sample().errors == 0
@@ -65,7 +65,7 @@ def call_until_closed(soak, port):
         connection, tls = stack.enter_context(connect(soak, port)), soak.credentials.context()
         if port == "rest" and tls:
             connection = stack.enter_context(tls.wrap_socket(connection, server_hostname="127.0.0.1"))
-        connection.sendall(first_messages(soak.node.ready["cluster"]).get(port, SET + STATUS))
+        connection.sendall(first_messages(soak.node.ready["cluster"]).get(port, SET + FOR_AIOHTTP))
         while connection.recv(65536):
             pass
 
