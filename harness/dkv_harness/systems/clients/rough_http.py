@@ -44,7 +44,7 @@ FILLERS = (
     Request("POST", "/v1/txn", b'{"then":[{"cmd":"get","key":"rough"}]}'),
     Request("GET", "/v1/kv?prefix=rough"),
     Request("GET", "/v1/locks/rough"),
-    Request("GET", "/status"),
+    Request("GET", "/hashkv"),
     Request("GET", "/livez"),
     Request("GET", "/nowhere"),
 )
