@@ -21,6 +21,9 @@ from dkv_harness.systems.adapter import Node
 
 from tests.harness.command import PORT_OFFSET
 
+# While etcd starts, writes time out in event loops of their own, which end before their TLS connections have closed.
+pytestmark = pytest.mark.filterwarnings("ignore:unclosed (transport|<socket):ResourceWarning")
+
 HANDSHAKE_S = 30
 OVERVIEW = ("--matrix", "none", "--figures", "overview", "--against", "none")
 
