@@ -6,9 +6,11 @@ of the changed line.
 
 import ast
 import difflib
+import os
 import random
 from collections import Counter
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from itertools import islice
 from typing import NamedTuple
 
@@ -52,6 +54,11 @@ class Mutation(NamedTuple):
     def applied_to(self, source: str) -> str:
         return mutate_code(source, get_operator(f"core/{self.operator}")(), self.occurrence)
 
+    def difference(self, source: str) -> str:
+        changed = self.applied_to(source)
+        _, _, *lines = difflib.unified_diff(source.splitlines(), changed.splitlines(), n=0, lineterm="")
+        return "\n".join(lines)
+
 
 def mutations_in(path: str) -> Iterator[Mutation]:
     """Yield the possible changes of a file, except in assertions, which hold in any passing test."""
@@ -89,16 +96,18 @@ def main(sources: tuple[str, ...], seed: int, count: int, skip: int, tests: tupl
         raise click.UsageError(f"No mutant is left to try: these sources of dkv/ have {len(mutations)}.")
     print(f"{len(drawn)} of {len(mutations)} possible mutants. Recording the lines of each test.", flush=True)
     workspace = Workspace(ROOT / "runs" / "mutation", tests)
+
+    def fate_of(mutation: Mutation) -> Fate:
+        changed = mutation.applied_to(workspace.source(mutation.path))
+        return workspace.fate_of(mutation.path, mutation.line, changed)
+
     fates = Counter[Fate]()
-    for number, mutation in enumerate(drawn, skip):
-        source = workspace.source(mutation.path)
-        changed = mutation.applied_to(source)
-        fate = workspace.fate_of(mutation.path, mutation.line, changed)
-        fates[fate] += 1
-        print(f"{number:4}  {fate:9}  {mutation.path}:{mutation.line}  {mutation.operator}", flush=True)
-        if fate is Fate.SURVIVED:
-            _, _, *difference = difflib.unified_diff(source.splitlines(), changed.splitlines(), n=0, lineterm="")
-            print(*difference, sep="\n", flush=True)
+    with ThreadPoolExecutor(os.process_cpu_count()) as pool:
+        for number, (mutation, fate) in enumerate(zip(drawn, pool.map(fate_of, drawn), strict=True), skip):
+            fates[fate] += 1
+            print(f"{number:4}  {fate:9}  {mutation.path}:{mutation.line}  {mutation.operator}", flush=True)
+            if fate is Fate.SURVIVED:
+                print(mutation.difference(workspace.source(mutation.path)), flush=True)
     print(", ".join(f"{fates[fate]} {fate} ({fates[fate] / len(drawn):.0%})" for fate in Fate))
 
 

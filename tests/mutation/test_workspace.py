@@ -10,7 +10,7 @@ PATH = "dkv/kv/log_clock.py"
 
 
 @pytest.mark.slow
-def test_a_broken_line_is_noticed_and_the_file_is_restored_afterwards(tmp_path: Path) -> None:
+def test_a_broken_line_is_noticed_and_the_original_stays_as_it_was(tmp_path: Path) -> None:
     workspace = Workspace(tmp_path / "copy", ["tests/dkv/kv/test_log_clock.py"])
     source = workspace.source(PATH)
     line = source[: source.index("    return ")].count("\n") + 1

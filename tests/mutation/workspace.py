@@ -6,11 +6,11 @@ import shutil
 import signal
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Sequence
 from contextlib import suppress
 from enum import StrEnum
-from importlib.util import cache_from_source
 from pathlib import Path
 
 import pytest
@@ -18,6 +18,7 @@ import pytest
 from tests.paths import ROOT
 
 PYTEST = (sys.executable, "-m", "pytest", "-q", "-x", "-m", "not slow", "--timeout=60", "-p", "tests.mutation.covering")
+LOG = "pytest.log"
 TIMEOUT_FACTOR = 3
 TIMEOUT_SLACK_S = 60
 """A mutant's tests get this time, plus ``TIMEOUT_FACTOR`` times what all tests took on the unchanged source.
@@ -38,15 +39,14 @@ class Workspace:
     def __init__(self, folder: Path, test_paths: Sequence[str]) -> None:
         self._folder = folder
         self._test_paths = test_paths
-        self._log = folder / "pytest.log"
         shutil.rmtree(folder, ignore_errors=True)
         for name in ("dkv", "harness", "loadtests", "tests"):
             shutil.copytree(ROOT / name, folder / name, ignore=shutil.ignore_patterns("__pycache__"))
         for name in ("pyproject.toml", "README.md"):
             shutil.copy(ROOT / name, folder)
         began_s = time.monotonic()
-        if self._pytest(["--record-lines=lines.json", *test_paths], None) != pytest.ExitCode.OK:
-            sys.exit(f"The tests fail without a mutant, so nothing was measured. See {self._log}")
+        if run_pytest(folder, ["--record-lines=lines.json", *test_paths], None) != pytest.ExitCode.OK:
+            sys.exit(f"The tests fail without a mutant, so nothing was measured. See {folder / LOG}")
         self._timeout_s = TIMEOUT_SLACK_S + TIMEOUT_FACTOR * (time.monotonic() - began_s)
         self._tests: dict[str, dict[str, list[str]]] = json.loads((folder / "lines.json").read_bytes())
 
@@ -54,45 +54,45 @@ class Workspace:
         return (self._folder / path).read_text()
 
     def fate_of(self, path: str, line: int, changed: str) -> Fate:
-        """Run the tests of a line while its file has the text ``changed``."""
-        original = self.source(path)
-        self._write(path, changed)
-        try:
-            code = self._pytest(self._selection(path, line), self._timeout_s)
-        finally:
-            self._write(path, original)
+        """Run the tests of a line in a copy whose file has the text ``changed``. Several threads may do so at once."""
+        with tempfile.TemporaryDirectory(prefix="mutant-", dir=self._folder.parent) as name:
+            copy = Path(name)
+            unwanted = shutil.ignore_patterns(LOG, ".pytest_cache", ".hypothesis")
+            shutil.copytree(self._folder, copy, ignore=unwanted, copy_function=os.link, dirs_exist_ok=True)
+            (copy / path).unlink()  # It is a link to the original.
+            (copy / path).write_text(changed)
+            code = run_pytest(copy, self._selection(copy, path, line), self._timeout_s)
         if code is None:
             return Fate.TIMED_OUT
         if code == pytest.ExitCode.NO_TESTS_COLLECTED:  # The mutant has changed the ids of its tests.
             return Fate.SURVIVED
         return Fate.SURVIVED if code == pytest.ExitCode.OK else Fate.KILLED
 
-    def _selection(self, path: str, line: int) -> list[str]:
+    def _selection(self, copy: Path, path: str, line: int) -> list[str]:
         """Return pytest's arguments. A line without tests, such as a constant, gets those of its file, or else all."""
         by_line = self._tests.get(path, {})
         tests = by_line.get(str(line)) or {test for of_line in by_line.values() for test in of_line}
         if not tests:
             return list(self._test_paths)
-        (self._folder / "tests.json").write_text(json.dumps(list(tests)))
-        return ["--only-tests=tests.json", *sorted({test.partition("::")[0] for test in tests})]
+        (copy / "tests.json").write_text(json.dumps(list(tests)))
+        files = sorted({test.partition("::")[0] for test in tests})
+        own_folder = f"tests/{Path(path).parent}/"
+        files.sort(key=lambda file: not file.startswith(own_folder))  # These are the likeliest to fail.
+        return ["--only-tests=tests.json", *files]
 
-    def _write(self, path: str, text: str) -> None:
-        file = self._folder / path
-        file.write_text(text)
-        Path(cache_from_source(file)).unlink(missing_ok=True)  # Python misses a change of equal size within a second.
 
-    def _pytest(self, arguments: Sequence[str], timeout_s: float | None) -> int | None:
-        """Return pytest's exit code, or None after the timeout. ``CI`` makes Hypothesis repeat its examples."""
-        variables = os.environ | {"CI": "1", "PYTHONPATH": f"{self._folder}{os.pathsep}{self._folder / 'harness'}"}
-        with self._log.open("wb") as log:
-            process = subprocess.Popen(
-                [*PYTEST, *arguments], cwd=self._folder, env=variables, stdout=log, stderr=log, start_new_session=True
-            )
-        try:
-            return process.wait(timeout_s)
-        except subprocess.TimeoutExpired:
-            return None
-        finally:
-            with suppress(ProcessLookupError, PermissionError):  # macOS raises the second for a group of zombies.
-                os.killpg(process.pid, signal.SIGKILL)
-            process.wait()
+def run_pytest(folder: Path, arguments: Sequence[str], timeout_s: float | None) -> int | None:
+    """Return pytest's exit code, or None after the timeout. ``CI`` makes Hypothesis repeat its examples."""
+    variables = os.environ | {"CI": "1", "PYTHONPATH": f"{folder}{os.pathsep}{folder / 'harness'}"}
+    with (folder / LOG).open("wb") as log:
+        process = subprocess.Popen(
+            [*PYTEST, *arguments], cwd=folder, env=variables, stdout=log, stderr=log, start_new_session=True
+        )
+    try:
+        return process.wait(timeout_s)
+    except subprocess.TimeoutExpired:
+        return None
+    finally:
+        with suppress(ProcessLookupError, PermissionError):  # macOS raises the second for a group of zombies.
+            os.killpg(process.pid, signal.SIGKILL)
+        process.wait()
