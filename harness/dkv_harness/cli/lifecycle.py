@@ -206,6 +206,7 @@ def _up_adapted(view: View, run_dir: RunDir, spec: ClusterSpec, asked: Collectio
 
 def _stay(view: View, cluster: Cluster, supervisor: subprocess.Popen[bytes], survey: Survey) -> None:
     """Stay in the foreground until the user or another command stops the cluster."""
+    click.get_current_context().close()  # This ends the turn, so that an `up` after `down` never waits for this one.
     try:
         foreground.watch(cluster, supervisor, survey, view)
     except foreground.Ended:

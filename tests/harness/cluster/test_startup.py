@@ -3,10 +3,12 @@
 from pathlib import Path
 from unittest.mock import Mock
 
+import click
 import pytest
 from click.testing import CliRunner
+from dkv_harness.cli import lifecycle
 from dkv_harness.cli.main import verbs
-from dkv_harness.cluster import startup
+from dkv_harness.cluster import foreground, startup
 from dkv_harness.cluster.access.exchange import Reply
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.errors import Refused
@@ -75,3 +77,15 @@ def test_up_does_not_wait_for_ever_for_one_that_is_suspended(tmp_path: Path, mon
     monkeypatch.setattr(startup, "OTHER_UP_S", 0)
     with startup.one_up_at_a_time(RunDir(tmp_path)), startup.one_up_at_a_time(RunDir(tmp_path)):
         pass
+
+
+def test_up_ends_its_turn_before_it_stays_in_the_foreground(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def watch(*_: object) -> None:
+        with startup.one_up_at_a_time(RunDir(tmp_path)):
+            raise foreground.Ended
+
+    monkeypatch.setattr(foreground, "watch", watch)
+    monkeypatch.setattr(RunDir, "supervisor_pid", Mock(side_effect=AssertionError("the next up had to wait")))
+    with click.Context(lifecycle.up) as context:
+        context.with_resource(startup.one_up_at_a_time(RunDir(tmp_path)))
+        lifecycle._stay(Mock(), Mock(), Mock(), Mock())
