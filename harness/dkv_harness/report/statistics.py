@@ -16,6 +16,7 @@ from dkv_harness.survey.survey import claimant_among
 
 IDLE_S = 2.0
 """A longer time without an open operation is a pause of the load, as before the final reads."""
+NO_LOAD = "no load"
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,12 +102,12 @@ class Recovery:
     """How long it took until the next successful operation, once from a fault's injection and once from its healing.
 
     None means that none succeeded. Only operations that began after the injection or healing count, because an answer
-    that was already in flight does not show a recovery.
+    that was already in flight does not show a recovery. NO_LOAD means that the load paused before the next one began.
     """
 
     fault: int
-    after_set_s: float | None
-    after_heal_s: float | None
+    after_set_s: float | str | None
+    after_heal_s: float | str | None
 
 
 def percentile(ordered: Sequence[float], share: float) -> float:
@@ -216,7 +217,7 @@ def leaderless(samples: Sequence[NodeSample], end_s: float) -> tuple[Gap, ...]:
     return tuple(gaps)
 
 
-def recoveries(faults: Iterable[Band], operations: Iterable[Operation]) -> tuple[Recovery, ...]:
+def recoveries(faults: Iterable[Band], operations: Sequence[Operation]) -> tuple[Recovery, ...]:
     """Return the recovery times of each fault, in the order of ``faults``."""
     oks = sorted(
         (operation.invoke_s, operation.return_s)
@@ -226,14 +227,28 @@ def recoveries(faults: Iterable[Band], operations: Iterable[Operation]) -> tuple
     earliest_end = [math.inf] * (len(oks) + 1)
     for index in range(len(oks) - 1, -1, -1):
         earliest_end[index] = min(oks[index][1], earliest_end[index + 1])
-    return tuple(
-        Recovery(
-            band.fault,
-            _first_after(band.set_s, oks, earliest_end),
-            None if band.healed_s is None else _first_after(band.healed_s, oks, earliest_end),
-        )
-        for band in faults
-    )
+    pauses = _pauses(operations)
+
+    def after(moment_s: float | None) -> float | str | None:
+        if moment_s is None:
+            return None
+        if any(pause.began_s <= moment_s < pause.ended_s - IDLE_S for pause in pauses):
+            return NO_LOAD
+        return _first_after(moment_s, oks, earliest_end)
+
+    return tuple(Recovery(band.fault, after(band.set_s), after(band.healed_s)) for band in faults)
+
+
+def _pauses(operations: Iterable[Operation]) -> list[Gap]:
+    """Return the pauses of the load. Each lasts from the start of the operation before it to that of the next."""
+    pauses = []
+    began_s = open_until_s = -math.inf
+    for operation in sorted(operations, key=lambda operation: operation.invoke_s):
+        if operation.invoke_s - open_until_s > IDLE_S:
+            pauses.append(Gap(began_s, operation.invoke_s))
+        began_s = operation.invoke_s
+        open_until_s = max(open_until_s, math.inf if operation.return_s is None else operation.return_s)
+    return pauses
 
 
 def _first_after(moment_s: float, oks: Sequence[tuple[float, float]], earliest_end: Sequence[float]) -> float | None:

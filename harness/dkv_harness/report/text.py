@@ -187,11 +187,17 @@ def faults(recording: Recording) -> list[str]:
                 f"{band.began_s:.2f} s",
                 f"{band.healed_s:.2f} s" if band.healed_s is not None else "not healed",
                 FIRED[band.fired],
-                NEVER if recovery.after_set_s is None else duration(recovery.after_set_s),
+                _first_ok(recovery.after_set_s),
                 band.description,
             )
         )
     return table(rows)
+
+
+def _first_ok(after_s: float | str | None) -> str:
+    if after_s is None:
+        return NEVER
+    return after_s if isinstance(after_s, str) else duration(after_s)
 
 
 def lead_up(recording: Recording) -> list[tuple[str, list[str]]]:

@@ -145,3 +145,15 @@ def test_recovery_time_counts_only_operations_that_began_after_the_fault(fault: 
         operation(2.25, 2.5, process=4),
     ]
     assert statistics.recoveries([fault], told) == (expected,)
+
+
+@pytest.mark.parametrize(
+    ("last_of_load", "expected"),
+    [
+        (operation(1.5, 1.75), Recovery(0, 0.75, statistics.NO_LOAD)),
+        (operation(0.5, 2.5, EventType.FAIL), Recovery(0, statistics.NO_LOAD, statistics.NO_LOAD)),
+        (operation(0.5, 59.0, EventType.FAIL), Recovery(0, 59.5, 58.5)),
+    ],
+)
+def test_the_wait_for_the_final_reads_is_no_recovery_time(last_of_load: Operation, expected: Recovery) -> None:
+    assert statistics.recoveries([band(1.0, 2.0)], [last_of_load, operation(60.0, 60.5)]) == (expected,)

@@ -92,7 +92,7 @@ function faultTable(show) {
     return [
       element('button.link', { type: 'button', onclick: () => show(fault) }, fault.kind), element('span', {}, fault.where),
       moment(fault.began_s, 0.01), fault.healed_s === null ? 'not healed' : moment(fault.healed_s, 0.01), FIRED[fault.fired],
-      set === null ? 'never' : span(set), heal === null ? '–' : span(heal),
+      set === null ? 'never' : firstOk(set), heal === null ? '–' : firstOk(heal),
       element('span', {}, fault.description, element('small.detail', {}, fault.detail)),
     ];
   });

@@ -44,6 +44,10 @@ function faultAt(x, y) {
 
 const FIRED = { true: 'fired (effect seen)', false: 'did not fire', null: 'undecided' };
 
+function firstOk(after) {
+  return typeof after === 'string' ? after : span(after);
+}
+
 function tellFault(k) {
   const fault = told.faults[k];
   const { after_set_s: back, after_heal_s: later } = told.recoveries[k];
@@ -56,8 +60,8 @@ function tellFault(k) {
       ['what it does', fault.description || null],
       ['probe', FIRED[fault.fired]],
       ['detail', fault.detail || null],
-      ['first ok', back === null ? 'never again' : `${span(back)} after it was set`],
-      ['', later === null ? null : `${span(later)} after it was healed`],
+      ['first ok', back === null ? 'never again' : `${firstOk(back)} after it was set`],
+      ['', later === null ? null : `${firstOk(later)} after it was healed`],
     ],
   };
 }
