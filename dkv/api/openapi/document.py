@@ -230,8 +230,12 @@ def document(resources: Iterable[Resource], operations: Mapping[str, OperationDo
     return {
         "openapi": VERSION,
         "info": {"title": "dkv", "version": version, "summary": "A replicated key-value store", "description": ABOUT},
-        # The URL is relative to the document's own, so it also holds below a proxy's path, such as /dkv/.
-        "servers": [{"url": ".", "description": "The node that served this document"}],
+        "servers": [
+            # The URL is relative to the document's own, so it also holds below a proxy's path, such as /dkv/.
+            {"url": ".", "description": "The node that served this document"},
+            # Some validators, such as openapi-core, match a request only against a URL that begins with a slash.
+            {"url": "/", "description": "The same node, if no proxy adds a path"},
+        ],
         "tags": [{"name": tag} for tag in dict.fromkeys(each.tag for each in (*operations.values(), *known.values()))],
         "paths": paths,
         "security": [{}, {"token": []}],

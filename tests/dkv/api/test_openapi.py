@@ -120,8 +120,14 @@ async def test_openapi_json_is_a_valid_openapi_3_1_document(start_edge: Any) -> 
 @pytest.mark.parametrize("base", ["http://node:30001/", "https://proxy/dkv/"])
 async def test_the_server_in_openapi_is_where_the_document_came_from(start_edge: Any, base: str) -> None:
     async with start_edge() as edge:
-        (server,) = (await read(edge))["servers"]
+        server = (await read(edge))["servers"][0]
     assert urljoin(f"{base}openapi.json", server["url"]) == base
+
+
+async def test_openapi_has_the_root_as_a_server_for_tools_that_resolve_no_dot(start_edge: Any) -> None:
+    async with start_edge() as edge:
+        servers = (await read(edge))["servers"]
+    assert "/" in [server["url"] for server in servers]
 
 
 async def test_every_served_route_has_an_openapi_description(start_edge: Any) -> None:
