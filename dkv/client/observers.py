@@ -144,7 +144,8 @@ def _command_name(call: Call[Any]) -> str:
 def program_name() -> str:
     """Return the base name of the running program, or the package's name after ``python -m``."""
     arguments = getattr(sys, "argv", None)
-    folder, name = os.path.split(arguments[0] if arguments else "")
+    path = arguments[0] if arguments else None  # A test may have replaced it, as with [None, "--flag"].
+    folder, name = os.path.split(path if isinstance(path, str) else "")
     if name == "__main__.py":
         name = os.path.basename(folder)
     return "python" if name in ("", "-", "-c", "-m") else name

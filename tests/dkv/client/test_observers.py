@@ -19,7 +19,14 @@ def refusal(status, code, *, retryable):
 
 @pytest.mark.parametrize(
     ("argument", "name"),
-    [("/srv/web.py", "web.py"), ("/srv/shop/__main__.py", "shop"), ("-c", "python"), ("", "python")],
+    [
+        ("/srv/web.py", "web.py"),
+        ("/srv/shop/__main__.py", "shop"),
+        ("-c", "python"),
+        ("", "python"),
+        (None, "python"),
+        (b"web.py", "python"),
+    ],
 )
 def test_a_client_is_named_after_its_program(argument, name, monkeypatch):
     monkeypatch.setattr(sys, "argv", [argument])
