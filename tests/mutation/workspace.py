@@ -69,7 +69,7 @@ class Workspace:
         return Fate.SURVIVED if code == pytest.ExitCode.OK else Fate.KILLED
 
     def _selection(self, copy: Path, path: str, line: int) -> list[str]:
-        """Return pytest's arguments. A line without tests, such as a constant, gets those of its file, or else all."""
+        """Return pytest's arguments. A line without recorded tests gets those of its file, or else all."""
         by_line = self._tests.get(path, {})
         tests = by_line.get(str(line)) or {test for of_line in by_line.values() for test in of_line}
         if not tests:
