@@ -238,6 +238,11 @@ def test_a_cluster_can_be_founded_if_tokens_are_optional_or_peer_ports_use_speci
     load({**OPEN_PORTS, **flags}, {}).validate_founding()
 
 
+@pytest.mark.parametrize(("folder", "shown"), [("/données", "/données"), ("/donn\udce9es", r"/donn\udce9es")])
+def test_the_settings_show_a_directory_whose_name_is_not_utf_8(folder: str, shown: str) -> None:
+    assert load({**LEAST, "data_dir": folder}, {}).effective()["data_dir"] == shown
+
+
 def test_the_fault_injection_port_is_off_unless_configured() -> None:
     assert load(LEAST, {}).fault_port is None
     assert load(LEAST, {}).effective()["fault_port"] is None
