@@ -149,10 +149,10 @@ def totals(rows: Sequence[Row], planned: int, known: Sequence[Known]) -> list[st
         return ["No run has a result."]
     counts = Counter(row.result for row in rows)
     seeds = counted(planned, "seed") if len(rows) == planned else f"{len(rows)} of {planned} seeds"
-    faults = counted(sum(row.faults for row in rows), "fault")
+    faults = sum(row.faults for row in rows)
     lines = [
         f"{seeds}: {', '.join(f'{counts[result]} {WORDS[result]}' for result in Result if counts[result])}.",
-        f"{sum(row.ok for row in rows):,} operations succeeded under {faults}.",
+        f"{sum(row.ok for row in rows):,} operations succeeded. Faults that were seen to take effect: {faults:,}.",
     ]
     if kept := sum(row.kept for row in rows):
         lines.append(f"Skipped: {counted(kept, 'seed')} with a verdict kept from before.")

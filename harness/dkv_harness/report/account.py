@@ -85,7 +85,7 @@ def _faults(recording: Recording, tried: int) -> str:
     if not faults:
         return "No other fault was recorded." if tried else "No fault was recorded."
     undecided = sum(band.fired is None for band in faults)
-    unchecked = f"The effect of {counted(undecided, 'fault')} was not checked." if undecided else ""
+    unchecked = f"The effect of {counted(undecided, 'fault')} is unknown." if undecided else ""
     if undecided == len(faults):
         return unchecked
     checked = counted(len(faults) - undecided, "checked fault" if undecided else "fault")

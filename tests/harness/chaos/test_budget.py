@@ -319,7 +319,7 @@ def test_passing_output_ends_with_totals_untested_items_and_the_summary_path(mac
     lines = machine.chaos("--budget 10m --seed 1").stdout.rpartition("\n\n")[2].splitlines()
     assert len(lines) <= 12
     assert max(map(len, lines[:-2])) <= 120
-    assert "operations succeeded" in lines[1]
+    assert "operations succeeded. Faults that were seen to take effect: " in lines[1]
     assert any(line.startswith("Untested kinds of fault") for line in lines)
     assert lines[-2:] == [f"  {machine.out / 'summary.md'}", "PASSED"]
     assert f'"crashes" in {len(machine.plans)} runs' in machine.summary

@@ -124,7 +124,7 @@ def test_a_report_of_failed_replies_does_not_say_that_there_was_no_fault():
 
 CUT = Band(1, "isolate-leader", 0.5, 0.5, None, links=(("n1", "n2"), ("n2", "n1")))
 KILL = Band(2, "kill", 0.25, 0.25, 0.75, nodes=("n3",), fired=True)
-UNCHECKED = "The effect of 1 fault was not checked."
+UNCHECKED = "The effect of 1 fault is unknown."
 
 
 @pytest.mark.parametrize(
