@@ -92,6 +92,7 @@ def test_a_restarted_follower_catches_up_without_duplicate_entries_or_a_long_sen
     stage.run_limited(2, 2_500_000)
     (backlog,) = stage[A].leadership.backlogs()
     assert backlog.remaining_bytes == pytest.approx(5_000_000, rel=0.15)
+    assert not backlog.has_snapshot
     assert stage[A].status().caught_up == (B,), "C lacks few entries, but they are large"
     assert stage[A].leadership.is_filling_link()
     stage.run_limited(2.5, 2_500_000)

@@ -128,6 +128,7 @@ def test_an_ephemeral_block_sets_renews_and_finally_deletes_its_key(node):
     with Client(node.address, timeout=60.0) as client:
         with pytest.raises(BadArgument):
             client.ephemeral("k", "v", ttl=0)
+        assert client.ephemeral("k", "v", ttl=60).revision == 0, "nothing is written before the block is entered"
         with client.ephemeral("k", "v", ttl=0.03) as key:
             node.wait_for_requests(3)
             assert (key.revision, key.is_lost) == (7, False)

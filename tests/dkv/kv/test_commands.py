@@ -19,6 +19,7 @@ from dkv.kv.commands import (
     VALUE_BYTES_MOST,
     BadBatch,
     Batch,
+    BeyondCeiling,
     Command,
     Op,
     decode_batch,
@@ -165,3 +166,14 @@ def test_valid_user_commands_pass_validation_and_round_trip(command: Command) ->
 def test_invalid_user_commands_are_refused_with_a_reason(command: Command, error: type[DkvError], says: str) -> None:
     with pytest.raises(error, match=says):
         validate(command)
+
+
+@pytest.mark.parametrize(
+    ("value_bytes", "message"),
+    [
+        (5000, "The value has 5000 bytes; the limit is 100 bytes, of text in UTF-8."),
+        (0, "The body is too large. For one value the limit is 100 bytes."),
+    ],
+)
+def test_an_error_about_the_absolute_size_limit_names_the_clusters_limit(value_bytes: int, message: str) -> None:
+    assert BeyondCeiling("The body is too large.", value_bytes).with_limit(100).message == message

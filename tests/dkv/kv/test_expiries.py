@@ -2,6 +2,8 @@
 
 import random
 
+import pytest
+
 from dkv.kv.expiries import SLOT_MS, STALE_SLOTS_MAX, Expiries
 
 
@@ -21,6 +23,26 @@ def test_a_key_is_due_for_removal_only_after_the_end_of_its_expiry_time_bucket()
     assert expiries.take(SLOT_MS * 4 - 1, 10) == []
     assert expiries.take(SLOT_MS * 4, 10) == ["k"]
     assert expiries.next_ms() is None
+
+
+@pytest.mark.parametrize(
+    ("clock_ms", "count_max", "listed"),
+    [
+        (SLOT_MS - 1, 9, ""),
+        (SLOT_MS, 2, "ab"),
+        (SLOT_MS, 1, ""),
+        (2 * SLOT_MS - 1, 9, "ab"),
+        (2 * SLOT_MS, 3, "abc"),
+        (2 * SLOT_MS, 2, ""),
+    ],
+)
+def test_the_keys_due_up_to_the_current_time_bucket_are_listed_completely_or_not_at_all(
+    clock_ms: int, count_max: int, listed: str
+) -> None:
+    expiries = Expiries()
+    for key, expires_ms in (("a", SLOT_MS + 1), ("b", SLOT_MS + 2), ("c", 2 * SLOT_MS + 1)):
+        expiries.add(key, expires_ms)
+    assert sorted(expiries.due(clock_ms, count_max)) == list(listed)
 
 
 def test_a_discarded_or_rescheduled_key_is_not_due_at_its_old_time() -> None:

@@ -1,6 +1,7 @@
 """Replaying the changes behind any place onto the state as of there gives the state: the law that watchers live by."""
 
 import random
+from itertools import combinations
 
 import pytest
 
@@ -139,6 +140,24 @@ def _check(rng: random.Random, history: History, states: dict[int, dict[str, byt
             assert read_all(history, changes[number].place, count_max=1000) == changes[number + 1 :]
         between = [(c.place.index, c.key) for c in changes]
         assert list(history.keys_between(start, index)) == between
+
+
+@pytest.mark.plain
+@pytest.mark.parametrize("scanned_max", [0, 1000], ids=["searched", "scanned"])
+@pytest.mark.parametrize("prefix", ["", "a", "b", "b1", "c"])
+def test_a_history_read_returns_exactly_the_changes_of_the_prefix_between_its_two_places(
+    prefix: str, scanned_max: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(history_module, "SEGMENT_CHANGES", 5)
+    monkeypatch.setattr(history_module, "SCANNED_MAX", scanned_max)
+    machine = KeyValue()
+    written = list(enumerate(["b1", "a", "b2", "b1", "a", "a", "b2", "a", "b1", "b2", "a", "b1"], 1))
+    for index, key in written:
+        apply(machine, index, 1, Command(Op.SET, key, "1"))
+    for after, until in combinations(range(len(written) + 1), 2):
+        changes, place = machine.history.read(Place(after), prefix, until, 100)
+        expected = [(index, key) for index, key in written[after:until] if key.startswith(prefix)]
+        assert ([(change.place.index, change.key) for change in changes], place) == (expected, Place(until))
 
 
 def test_a_history_read_examines_a_limited_number_of_segments(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -119,6 +119,27 @@ def test_a_repeated_lock_request_keeps_the_queue_position_or_renews_the_lock(at:
     assert at.standing() == ["a", "c"], "who does not want to wait has no place"
 
 
+@pytest.mark.parametrize(
+    ("level", "ttl_ms", "until_ms"),
+    [
+        (features.LASTING_GRANTS - 1, 100, 120),
+        (features.LASTING_GRANTS, 100, 1010),
+        (features.LATEST, 100, 1010),
+        (features.LASTING_GRANTS - 1, 2000, 2020),
+        (features.LASTING_GRANTS, 2000, 2020),
+    ],
+)
+def test_from_level_7_on_a_repeated_lock_request_never_shortens_the_grant(
+    at: Story, level: int, ttl_ms: int, until_ms: int
+) -> None:
+    """Below that level it must, because members of older releases apply the same entries."""
+    at(1, Command(Op.SET, features.KEY, str(level)))
+    at(10, ask("a", ttl_ms=1000))
+    at(20, ask("a", ttl_ms=ttl_ms))
+    assert at(until_ms - 1, ask("b"))[0][0] is Code.LOCKED
+    assert at(until_ms, ask("b"))[0][0] is Code.OK
+
+
 def test_a_lock_that_was_lost_is_not_renewed(at: Story) -> None:
     at(10, ask("a", ttl_ms=100))
     assert at(100, renew_lock("jobs", "a", 100, 1)) == [(Code.OK, 1, True)]
@@ -168,6 +189,18 @@ def test_the_limits_on_lock_holders_waiters_and_argument_sizes_are_enforced(
             lock(name, id, 10, label=label)
     with pytest.raises(BadRequest, match="needs a time to live"):
         lock("jobs", "a", 0)
+
+
+@pytest.mark.parametrize(
+    ("argument", "size_bytes", "error"), [("name", 512, TooLarge), ("id", 128, BadRequest), ("label", 256, TooLarge)]
+)
+def test_a_locks_name_id_and_label_may_reach_their_limits_but_not_exceed_them(
+    argument: str, size_bytes: int, error: type[Exception]
+) -> None:
+    usual = {"name": "a", "id": "a", "label": ""}
+    lock(ttl_ms=10, **usual | {argument: "x" * size_bytes})
+    with pytest.raises(error):
+        lock(ttl_ms=10, **usual | {argument: "x" * (size_bytes + 1)})
 
 
 def test_a_lock_command_with_a_corrupt_payload_is_a_fatal_error(at: Story) -> None:

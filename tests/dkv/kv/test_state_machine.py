@@ -3,7 +3,7 @@
 import pytest
 
 from dkv.errors import FatalError
-from dkv.kv import idempotency
+from dkv.kv import counters, idempotency
 from dkv.kv.commands import Batch, Code, Command, Op, Result, Row, encode_batch
 from dkv.kv.state_machine import SWEEP_ROWS_MAX, KeyValue
 
@@ -251,3 +251,22 @@ def test_size_bytes_tracks_the_current_size_of_the_rows() -> None:
     assert 1001 < machine.size_bytes < 1030
     apply(machine, set_("k", "y"))
     assert 2 < machine.size_bytes < 30
+
+
+@pytest.mark.parametrize(
+    ("value", "by", "result", "left"),
+    [
+        ("5", 4, Result(OK, 2, True, 9), "9"),
+        ("5", -5, Result(OK, 2, True, 0), "0"),
+        ("5", 5, Result(Code.OUT_OF_RANGE, 1, True, 5), "5"),
+        ("5", -6, Result(Code.OUT_OF_RANGE, 1, True, 5), "5"),
+        ("five", 1, Result(Code.NOT_AN_INTEGER, 1, True, 0), "five"),
+    ],
+)
+def test_an_increment_and_its_retry_get_the_same_exact_result(value: str, by: int, result: Result, left: str) -> None:
+    """A stored result is part of the digest, so all releases must agree even on the fields that no client sees."""
+    machine = KeyValue()
+    apply(machine, set_("k", value))
+    command = Command(Op.INCR, "k", counters.encode(by, 0, 9), id="once")
+    assert apply(machine, command) == apply(machine, command) == [result]
+    assert machine.get("k").value == left

@@ -18,7 +18,7 @@ from dkv.leadership.slowness import (
     neighbours,
 )
 from dkv.placement.flapping import HOLD_S
-from dkv.raft.flush_times import KEPT_S, SLOW_FOR_S, FlushTimes
+from dkv.raft.flush_times import COMMIT_S_MAX, KEPT_S, SLOW_FOR_S, FlushTimes
 
 VOTERS = ("a", "b", "c")
 
@@ -160,6 +160,17 @@ def test_a_disk_counts_as_slow_if_commits_are_consistently_slow_or_one_takes_ver
     assert times.is_slow(SLOW_FOR_S / 2) == is_slow
     assert times.recent_s(1.0)[-1] == durations_ms[-1] / 1000
     assert times.recent_s(KEPT_S + 1) == []
+
+
+@pytest.mark.parametrize(
+    ("duration_s", "now", "outlier_s"),
+    [(0.9, 0.0, 0.9), (0.9, SLOW_FOR_S - 0.01, 0.9), (0.9, SLOW_FOR_S, 0.0), (COMMIT_S_MAX, 0.0, 0.0)],
+)
+def test_a_very_long_commit_is_reported_for_a_limited_time(duration_s, now, outlier_s):
+    times = FlushTimes()
+    times.record(duration_s, 0.0)
+    times.record(0.001, 0.0)
+    assert times.outlier_s(now) == outlier_s
 
 
 def commit_for(seconds, times, now, disk_s, loop_share=0.9):

@@ -6,7 +6,7 @@ import pytest
 
 from dkv.raft.configuration import encode_change
 from dkv.raft.contracts import Entry
-from dkv.raft.election import Candidate, Elections, is_majority
+from dkv.raft.election import QUICK_DIVISOR, QUICK_TRIES, Candidate, Elections, is_majority
 from dkv.raft.guard import Guard
 from dkv.raft.membership_change import Learners
 from dkv.raft.messages import HigherTerm, PreVote, PreVoteReply, RequestVote, TimeoutNow, Vote
@@ -103,6 +103,20 @@ def test_a_node_without_peer_connections_starts_no_election_even_after_winning_a
     stand.candidate.on_pre_vote_reply(B, PreVoteReply(TERM, TERM + 1, True))
     stand.up = False
     assert stand.step() == []
+
+
+@pytest.mark.parametrize(
+    ("events", "quick"), [([], 0), (["lost_leader"], QUICK_TRIES), (["lost_leader", "heard_leader"], 0)]
+)
+def test_only_the_first_few_tries_after_the_leader_closed_its_link_have_a_short_timeout(events, quick):
+    """On a slow network, no election may fit into the short timeout."""
+    elections = Elections(OPTIONS, random.Random(1), 0.0)
+    for event in events:
+        getattr(elections, event)(0.0)
+    for number in range(QUICK_TRIES + 3):
+        elections.begin_pre_vote(TERM, A, 0.0)
+        timeout_s = elections.deadline * (QUICK_DIVISOR if number < quick else 1)
+        assert OPTIONS.election_timeout_min_s <= timeout_s <= OPTIONS.election_timeout_max_s, number
 
 
 def test_the_election_timer_restarts_after_a_long_process_pause():

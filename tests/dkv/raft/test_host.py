@@ -4,6 +4,7 @@ import asyncio
 import threading
 import time
 from collections.abc import AsyncIterator
+from itertools import count
 from types import SimpleNamespace
 from typing import Any
 
@@ -517,6 +518,25 @@ async def test_an_append_reply_wakes_the_raft_loop_only_if_it_commits_an_entry(s
 
 
 @pytest.mark.asyncio
+@pytest.mark.parametrize(
+    "obstacle", [None, "wants a reply", "is news", "turn is scheduled", "has work", "turn is overdue"]
+)
+async def test_a_heartbeat_bypasses_the_raft_loop_only_while_the_node_is_idle_and_the_loop_ran_recently(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch, obstacle: str | None
+) -> None:
+    monkeypatch.setattr(host_module, "TURNLESS_S", -3600.0 if obstacle == "turn is overdue" else 3600.0)
+    scene.replica.take_idle_heartbeat = lambda sender, message: obstacle != "is news"
+    if obstacle == "turn is scheduled":
+        scene.host._schedule()
+    scene.host._groups[GROUP].has_work = obstacle == "has work"
+    scene.host.deliver("n2.bb", GROUP, encode(AppendEntries(1, 1, 1, 1, [], quiet=obstacle != "wants a reply")))
+    turns = scene.host.turns
+    scene.host.wake()
+    await until(lambda: scene.host.turns > turns)
+    assert ("receive n2.bb" in scene.diary) is (obstacle is not None)
+
+
+@pytest.mark.asyncio
 async def test_a_fatal_error_while_receiving_a_message_stops_the_node(scene: Scene) -> None:
     def receive(sender: NodeId, message: Message) -> None:
         raise FatalError("broken")
@@ -576,6 +596,17 @@ async def test_free_disk_space_is_measured_again_after_a_fixed_amount_of_data_is
     scene.host.space.check(disk_space.CHECK_BYTES)
     with pytest.raises(NoSpace):
         scene.host.space.check(1)
+
+
+def test_space_saving_mode_is_switched_exactly_when_sets_become_refused_or_accepted() -> None:
+    disk, switched = FakeStorage([]), []
+    disk.be_sparing = switched.append
+    space = disk_space.Space(disk, SimpleNamespace(now=count(step=2 * disk_space.CHECK_S).__next__))
+    for free, expected in ((2000, []), (999, [True]), (100, []), (999, []), (2000, [False]), (2000, []), (100, [True])):
+        disk.free = free
+        switched.clear()
+        space.room()
+        assert switched == expected, free
 
 
 def test_a_write_too_large_for_the_free_space_does_not_block_smaller_writes() -> None:

@@ -2,14 +2,15 @@
 
 from dataclasses import replace
 from itertools import pairwise
+from unittest.mock import Mock
 
 import pytest
 
 from dkv.config import _raft_options
 from dkv.kv.state_machine import KeyValue
 from dkv.raft.configuration import encode_change
-from dkv.raft.contracts import CheckpointHeader, DiskFull, Entry
-from dkv.raft.messages import SnapshotChunk
+from dkv.raft.contracts import CheckpointCorrupt, CheckpointHeader, DiskFull, Entry
+from dkv.raft.messages import SnapshotChunk, SnapshotPull
 from dkv.raft.options import CHECKPOINT_LAG_MAX, Options, shared, staggered
 from dkv.raft.state import Checkpointing, State, spare_entries
 from dkv.raft.storage.recovery import recovery_point
@@ -266,6 +267,27 @@ def state_on(stand):
     )
 
 
+@pytest.mark.parametrize(
+    ("pulls", "error", "is_rewritten"),
+    [
+        pytest.param(1, CheckpointCorrupt("bad block"), False, id="sent once"),
+        pytest.param(2, CheckpointCorrupt("bad block"), True, id="damaged"),
+        pytest.param(2, None, False, id="intact"),
+        pytest.param(2, DiskFull("no room"), False, id="not checked for lack of space"),
+    ],
+)
+def test_a_checkpoint_that_was_sent_twice_is_verified_and_rewritten_only_if_damaged(pulls, error, is_rewritten):
+    stand = Stand(index=8, checkpoints=(8,))
+    state = state_on(stand)
+    stand.disk.open(8).blocks = Mock(return_value=[b"old"], side_effect=error)
+    for _ in range(pulls):
+        state.serve(B, SnapshotPull(1, 0, 0), 1, 0.0)
+    assert len(stand.background.jobs) == pulls - 1
+    if stand.background.jobs:
+        stand.background.run()
+    assert (state.has_bad_checkpoint, state.repairs) == (is_rewritten, int(is_rewritten))
+
+
 @pytest.mark.parametrize(("is_short", "steps_left"), [(False, 49), (True, 0)])
 def test_a_replaced_state_is_freed_faster_while_memory_is_short(is_short, steps_left):
     state = state_on(Stand(index=8, checkpoints=(8,)))
@@ -424,6 +446,29 @@ def test_an_installed_snapshot_is_the_newest_checkpoint():
     assert (stand.checkpointing.index, stand.checkpointing.is_writing) == (30, False)
     stand.background.run()
     assert stand.indexes == [30, 40]
+
+
+@pytest.mark.parametrize("applied", [8, LAST], ids=["at the same index", "at a later index"])
+def test_a_damaged_checkpoint_is_replaced_exactly_once(applied):
+    stand = Stand(index=8, checkpoints=(8,))
+    stand.checkpointing.is_bad = True
+    stand.step(4, applied)
+    assert stand.checkpointing.is_bad, "the replacement is not durable yet"
+    stand.background.run()
+    assert (stand.checkpointing.is_bad, stand.checkpointing.index) == (False, applied)
+    assert list(stand.disk.open(applied).blocks()) == [b"one", b"two"]
+    stand.step(applied=applied)
+    assert not stand.checkpointing.is_writing
+
+
+@pytest.mark.parametrize("is_bad", [False, True])
+def test_a_checkpoint_that_a_snapshot_overtook_does_not_change_whether_the_snapshot_counts_as_damaged(is_bad):
+    stand = Stand(checkpoints=(30,))
+    stand.step(4)
+    stand.checkpointing.installed(30)
+    stand.checkpointing.is_bad = is_bad
+    stand.background.run()
+    assert stand.checkpointing.is_bad is is_bad
 
 
 def test_a_checkpoint_flush_that_ends_after_a_snapshot_install_changes_nothing():

@@ -2,6 +2,7 @@
 
 import asyncio
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -27,6 +28,7 @@ from dkv.raft.storage import space as disk_space
 from dkv.raft.waiters import FutureTicket
 from dkv.store import batch_delay
 from dkv.store import group as store_module
+from dkv.store.quota import Limit
 
 Inside = Any
 N2 = "n2.0000000a"
@@ -169,6 +171,19 @@ async def test_a_follower_refuses_leader_only_requests_and_names_the_leader(
 
 
 @pytest.mark.asyncio
+@pytest.mark.parametrize(("leader", "waits"), [(N2, [False, False, False]), (None, [True, True, False])])
+async def test_only_a_limited_number_of_writes_wait_for_a_leader_and_only_if_none_is_known(
+    inside: Inside, monkeypatch: pytest.MonkeyPatch, leader: str | None, waits: list[bool]
+) -> None:
+    monkeypatch.setattr(store_module, "REQUESTS_MAX", 2)
+    inside.replica.follow(leader)
+    tickets = [Mock() for _ in waits]
+    for ticket in tickets:
+        inside.store.begin_write([put("a")], ticket, deadline=inside.soon(10))
+    assert [not ticket.fail.called for ticket in tickets] == waits
+
+
+@pytest.mark.asyncio
 async def test_a_write_waits_for_the_end_of_an_election(inside: Inside) -> None:
     inside.replica.follow(None)
     waiting = asyncio.ensure_future(write(inside, put("a")))
@@ -248,6 +263,45 @@ async def test_writes_beyond_the_request_count_or_byte_limit_are_refused_as_busy
     with pytest.raises(Busy):
         await write(inside, put("a", "v" * 100))
     assert inside.store.pending == 0
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(
+    ("requests", "size_bytes", "free", "is_offered"),
+    [
+        pytest.param(store_module.REQUESTS_MAX - 1, store_module.WRITE_BYTES_MAX // 2, 1000, True, id="just room"),
+        pytest.param(store_module.REQUESTS_MAX, 0, 1000, False, id="too many requests"),
+        pytest.param(1, store_module.WRITE_BYTES_MAX // 2 + 1, 1000, False, id="too many bytes"),
+        pytest.param(0, 0, 500, False, id="a nearly full disk"),
+    ],
+)
+async def test_pipelined_requests_join_the_write_queue_only_while_it_would_not_refuse_them(
+    inside: Inside, monkeypatch: pytest.MonkeyPatch, requests: int, size_bytes: int, free: int, is_offered: bool
+) -> None:
+    monkeypatch.setattr(disk_space, "CHECK_S", -1.0)
+    monkeypatch.setattr(inside.store, "_writing", requests)
+    monkeypatch.setattr(inside.store, "_writing_bytes", size_bytes)
+    inside.storage.free = free
+    assert inside.store.write_queue([put("a")], 1) is (inside.store if is_offered else None)
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(
+    ("group", "role", "used_bytes", "is_offered"),
+    [
+        pytest.param(0, Role.LEADER, 0, True, id="any group"),
+        pytest.param(1, Role.LEADER, 0, True, id="this group"),
+        pytest.param(2, Role.LEADER, 0, False, id="another group"),
+        pytest.param(1, Role.FOLLOWER, 0, False, id="a follower"),
+        pytest.param(1, Role.LEADER, 1000, False, id="at the quota"),
+    ],
+)
+async def test_pipelined_requests_join_the_write_queue_only_at_their_groups_leader_and_below_the_quota(
+    inside: Inside, group: int, role: Role, used_bytes: int, is_offered: bool
+) -> None:
+    inside.replica.role = role
+    inside.store.quota.follow(used_bytes, Limit(1000, "n1"))
+    assert inside.store.write_queue([put("a")], group) is (inside.store if is_offered else None)
 
 
 @pytest.mark.asyncio
@@ -496,6 +550,19 @@ async def test_the_store_view_reports_node_leader_term_and_applied_index(inside:
     inside.replica.follow(None)
     await inside.turn()
     assert inside.store.view().leader is None
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(("term", "index"), [(3, 1), (3, 2), (4, 1), (4, 2)])
+async def test_the_store_view_is_replaced_exactly_when_the_term_or_the_applied_index_changes(
+    inside: Inside, term: int, index: int
+) -> None:
+    before = inside.store.view()
+    inside.replica.term, inside.replica.last_index = term, index
+    await inside.turn()
+    view = inside.store.view()
+    assert (view.term, view.applied_index) == (term, index)
+    assert (view is before) is ((term, index) == (3, 1))
 
 
 @pytest.mark.asyncio

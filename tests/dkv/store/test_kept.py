@@ -163,6 +163,15 @@ def test_versions_are_reported_before_their_limit_and_accepted_again_somewhat_be
     assert states == ["", "", "nearly", "full", "full", "nearly", "full"]
 
 
+@pytest.mark.parametrize(("free_bytes", "limit_bytes"), [(3000, 1000), (0, 0), (-3000, 0)])
+def test_the_limit_for_versions_is_never_negative_so_a_store_without_versions_is_not_full_of_them(
+    free_bytes, limit_bytes
+):
+    quota = VersionsQuota()
+    quota.follow(0, free_bytes)
+    assert (quota.limit_bytes, quota.is_full, quota.is_nearly_full) == (limit_bytes, False, False)
+
+
 @pytest.mark.parametrize(("ttl_ms", "entries_per_minute"), [(0, 1), (86_400_000, 30)])
 @pytest.mark.asyncio
 async def test_an_idle_leader_writes_the_time_once_a_minute_if_only_versions_expire(inside, ttl_ms, entries_per_minute):

@@ -94,3 +94,10 @@ def test_the_access_check_of_the_data_directory_names_the_unusable_file(tmp_path
         (tmp_path / name).touch()
     check_access(tmp_path)
     assert sorted(each.name for each in tmp_path.iterdir()) == ["lock", "log.db", "log.db-wal"]
+
+
+@pytest.mark.parametrize("name", ["lock", "log.db", "log.db-wal", "journal", "checkpoint-1-9", "segment-3"])
+def test_the_access_check_names_any_data_file_that_cannot_be_opened(tmp_path: Path, name: str) -> None:
+    (tmp_path / name).symlink_to(name)  # Not even root can open a link to itself.
+    with pytest.raises(StartupError, match=name):
+        check_access(tmp_path)

@@ -40,6 +40,21 @@ def test_a_backup_excerpt_can_still_be_streamed_after_its_checkpoint_is_deleted(
     assert all(0 < len(chunk) <= size_bytes for chunk in chunks)
 
 
+@pytest.mark.parametrize(
+    ("count", "counts"),
+    [
+        (0, []),
+        (1, [1]),
+        (2, [2]),
+        (CHUNK_ENTRIES_MAX, [CHUNK_ENTRIES_MAX]),
+        (CHUNK_ENTRIES_MAX + 2, [CHUNK_ENTRIES_MAX, 2]),
+    ],
+)
+def test_an_excerpt_streams_its_log_up_to_the_last_entry_in_chunks_of_limited_count(count, counts):
+    excerpt, records = Excerpt(None, [Entry(b"\1", index, 1) for index in range(2, count + 2)]), Records()
+    assert [len(records.feed(chunk)) for chunk in chunks_of(excerpt, 1 << 20)] == counts
+
+
 def test_an_excerpt_detects_any_flipped_bit_or_zeroed_range_in_its_checkpoint(store, tmp_path):
     path = tmp_path / "checkpoint-1-1"
     data = path.read_bytes()

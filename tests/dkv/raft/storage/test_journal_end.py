@@ -2,7 +2,7 @@
 
 import pytest
 
-from dkv.raft.contracts import Entry
+from dkv.raft.contracts import Damaged, Entry
 from dkv.raft.storage import journal
 from dkv.raft.storage.journal import BLOCK_BYTES
 from dkv.raft.storage.log_files import JOURNAL
@@ -50,6 +50,11 @@ def half(picture):
         ("012fff", "......", True),
         ("......", "012fff", True),
         ("012345", "......", True),
+        # The same, if it began within the records. Only the last two count: a crash can explain one missing copy.
+        ("012...", "0.....", False),
+        ("0123..", "01....", False),
+        ("01...j", ".....j", False),
+        ("0123..", "012...", True),
         # Two kinds of damage that may have met at the next record.
         ("012?..", "012?..", False),
         ("012?..", "012t..", False),
@@ -76,6 +81,17 @@ def test_an_unreadable_journal_block_is_repaired_from_the_second_copy(tmp_path, 
     assert (twin_of(again), again.repairs) == (twin_of(storage), 1)
     again.commit()
     assert storage_on(files).repairs == 0, "the first commit has put a new file in its place"
+
+
+@pytest.mark.parametrize(
+    ("data", "message"),
+    [(None, "journal is missing"), (b"", "has 0 bytes instead of"), (b"abc", "has 3 bytes instead of")],
+)
+def test_a_missing_or_truncated_journal_is_reported_as_what_it_is(data, message):
+    files = new_directory(b"n1", SALT, 16 * BLOCK_BYTES)
+    files.damage(JOURNAL, data)
+    with pytest.raises(Damaged, match=message):
+        storage_on(files)
 
 
 @pytest.mark.parametrize(

@@ -11,6 +11,7 @@ import pytest
 from dkv.errors import ForeignFiles, StartupError
 from dkv.raft.contracts import GENESIS, CheckpointHeader, Damaged, Entry
 from dkv.raft.storage.checkpoint import FileCheckpoints
+from dkv.raft.storage.directory_lock import DirectoryLock
 from dkv.raft.storage.log_files import RECORD_BYTES_MAX
 from dkv.raft.storage.storage import Storage
 from dkv.runtime import files as files_module
@@ -191,6 +192,22 @@ def test_deleting_the_lock_file_does_not_let_a_second_process_open_the_directory
         append(storage)
         with (tmp_path / "lock").open() as file, pytest.raises(BlockingIOError):  # as a released version would try
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+
+@pytest.mark.parametrize(("is_held", "is_deleted"), [(True, True), (True, False), (False, True), (False, False)])
+def test_the_lock_file_is_locked_again_only_if_it_is_gone_and_the_lock_is_still_held(tmp_path, is_held, is_deleted):
+    """Between a thread's check and its repair, another thread may have repaired or released the lock."""
+    lock = DirectoryLock(tmp_path)
+    if is_deleted:
+        (tmp_path / "lock").unlink()
+    if not is_held:
+        lock.release()
+    try:
+        lock._lock_file_again()
+        assert (tmp_path / "lock").exists() is (is_held or not is_deleted)
+    finally:
+        if is_held:
+            lock.release()
 
 
 def test_a_node_stops_writing_once_another_process_takes_its_directory_lock(tmp_path):

@@ -61,6 +61,11 @@ def test_a_trimmed_log_without_its_checkpoint_is_refused(checkpoints):
         recovery_point(TRIMMED_LOG, checkpoints)
 
 
+def test_the_refusal_of_a_log_without_its_checkpoint_names_the_first_entry_and_the_checkpoints_found():
+    with pytest.raises(StartupError, match=r"entry 10 \(term 2\).*between 11 and 12.*found: 5 \(term 1\)"):
+        recovery_point(log(10, [2, 3, 4]), [at(5, 1)])
+
+
 def test_recovery_uses_the_higher_commit_index_of_the_log_and_the_checkpoint():
     assert recovery_point(log(0, [0, 0, 1, 1, 2], commit_index=4), [at(3, 1)]).commit_index == 4
     assert recovery_point(log(0, [0, 0, 1, 1, 2], commit_index=2), [at(3, 1)]).commit_index == 3

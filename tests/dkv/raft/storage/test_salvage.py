@@ -61,6 +61,11 @@ def test_salvage_chooses_the_newest_checkpoint_and_the_gapless_log_after_it(copi
         assert choice.checkpoint is None or choice.checkpoint in given[choice.checkpoint_from].checkpoints
 
 
+@pytest.mark.parametrize(("commit", "first", "proven"), [(1, 0, 1), (1, 10, 11), (11, 10, 11), (12, 10, 12)])
+def test_the_first_two_entries_of_a_log_count_as_committed_even_if_its_commit_index_is_older(commit, first, proven):
+    assert LogRemains(GroupState(1, None, commit, ("a",), first, 20), {}, True).commit_index == proven
+
+
 @pytest.mark.parametrize(
     ("voters", "proven", "wanted"),
     [("abc", "ab", True), ("abc", "a", False), ("abc", "ad", False), ("abcd", "ab", False), ("", "a", False)],
@@ -139,3 +144,14 @@ def test_an_entry_before_a_gap_is_salvaged_only_if_no_leader_can_have_replaced_i
     assert sorted(log.entries.values(), key=lambda entry: entry.index) == entries_of(terms)
     assert (log.state.last_index, log.is_end_proven) == (len(terms) + 1, is_proven)
     assert not replay(found, records, is_end_proven=False)[0][1].is_end_proven
+
+
+@pytest.mark.parametrize(
+    ("segments_found", "serials", "knows_groups"),
+    [([], [], False), ([], [1], False), ([FIRST], [], True), ([FIRST], [1, 2], True), ([FIRST], [2], False)],
+)
+def test_all_groups_are_known_only_after_a_segment_that_no_gap_follows(segments_found, serials, knows_groups):
+    found = {each.manifest.number: each for each in segments_found}
+    records = [record(1, serial, state(1, 2, 4 + serial), "1") for serial in serials]
+    assert replay(found, records, is_end_proven=True)[1] is knows_groups
+    assert not replay(found, records, is_end_proven=False)[1]
