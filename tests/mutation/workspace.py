@@ -17,7 +17,9 @@ import pytest
 
 from tests.paths import ROOT
 
-PYTEST = (sys.executable, "-m", "pytest", "-q", "-x", "-m", "not slow", "--timeout=60", "-p", "tests.mutation.covering")
+PYTEST = (sys.executable, "-m", "pytest", "-q", "-x", "-m", "not slow", "-p", "tests.mutation.covering")
+TEST_TIMEOUT = ("--timeout=60", "--timeout-method=thread")
+"""That method ends the process. After a signal, a thread that the mutant has blocked would keep it alive."""
 LOG = "pytest.log"
 TIMEOUT_FACTOR = 3
 TIMEOUT_SLACK_S = 60
@@ -84,10 +86,9 @@ class Workspace:
 def run_pytest(folder: Path, arguments: Sequence[str], timeout_s: float | None) -> int | None:
     """Return pytest's exit code, or None after the timeout. ``CI`` makes Hypothesis repeat its examples."""
     variables = os.environ | {"CI": "1", "PYTHONPATH": f"{folder}{os.pathsep}{folder / 'harness'}"}
+    command = [*PYTEST, *TEST_TIMEOUT, *arguments]
     with (folder / LOG).open("wb") as log:
-        process = subprocess.Popen(
-            [*PYTEST, *arguments], cwd=folder, env=variables, stdout=log, stderr=log, start_new_session=True
-        )
+        process = subprocess.Popen(command, cwd=folder, env=variables, stdout=log, stderr=log, start_new_session=True)
     try:
         return process.wait(timeout_s)
     except subprocess.TimeoutExpired:
